@@ -23,7 +23,8 @@ impl Governance {
         self.0.pool.call(Kind::Read, request).await
     }
 
-    /// Sets the mode of the cluster. In a dry run, refusals are only counted and logged.
+    /// Sets the mode of the cluster. In a dry run, refusals are only counted and logged. A cluster that
+    /// enforces a mode refuses to begin one.
     pub async fn set_mode(&self, mode: v1::GovernanceMode, dry_run: bool) -> Result<()> {
         let request = v1::SetGovernanceModeRequest { mode: mode.into(), dry_run };
         let set: v1::SetGovernanceModeResponse = self.0.pool.call(Kind::Write, request).await?;

@@ -7,7 +7,7 @@ mod switch;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use spine_client::proto as v1;
-use spine_core::WallTime;
+use spine_core::{WallTime, access::AccessSettings};
 
 use super::{
     Connection, Printing, Streams,
@@ -36,8 +36,8 @@ enum GovernanceCommand {
     Mode {
         /// Requests that need rights
         mode: Mode,
-        /// Refuse nothing, and only count and log what the mode would refuse. This also ends the protection
-        /// of the present mode, so use it only to leave the mode open
+        /// Refuse nothing, and only count and log what the mode would refuse. A dry run can begin only in
+        /// the mode open
         #[arg(long)]
         dry_run: bool,
         /// With the mode all: let DNS and clients without a credential go on finding services
@@ -169,8 +169,12 @@ impl ModeChange {
         }
         let present = client.governance.status().await?;
         let enforced = if present.dry_run { Open } else { present.mode() };
-        if dry_run || mode == Open {
-            confirm_no_protection(&present, yes, streams)?;
+        // Servers before release 0.7.0 would begin it, and --keep-discovery writes before the mode is set.
+        if dry_run && enforced != Open {
+            return Err(Failure::GuardFailed(AccessSettings::DRY_RUN_REFUSAL.into()));
+        }
+        if mode == Open && enforced != Open {
+            confirm_no_protection(yes, streams)?;
         }
         if !dry_run && mode != All && mode != enforced {
             let warning = switch::check_servers(connection, client, mode).await?;
@@ -197,15 +201,8 @@ impl ModeChange {
     }
 }
 
-/// Warns if the cluster enforces a mode, and asks on a terminal. Scripts that lower the mode keep working.
-fn confirm_no_protection(
-    present: &v1::GovernanceStatusResponse,
-    yes: bool,
-    streams: &mut Streams<'_>,
-) -> Result<(), Failure> {
-    if present.dry_run || present.mode() == v1::GovernanceMode::Open {
-        return Ok(());
-    }
+/// Warns that access control ends, and asks on a terminal. Scripts that lower the mode keep working.
+fn confirm_no_protection(yes: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
     writeln!(
         streams.err,
         "warning: this turns access control off: every client may then write, read secrets and create tokens"

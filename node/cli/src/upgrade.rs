@@ -86,6 +86,7 @@ const CORRECTIONS: &[(Feature, &str)] = &[
     (Feature::NewInstancesGetAMinute, "an instance that has never passed stays for a minute"),
     (Feature::RegistrationsRestartRemoval, "a registration restarts the removal of a critical instance"),
     (Feature::ShortHeartbeatsCount, "instances with heartbeats of 2 s or less expire"),
+    (Feature::DryRunsNeedOpenMode, "the refusal of a dry run under an enforced mode is replicated"),
 ];
 
 /// Corrections that begin when the feature level rises from one number to another.

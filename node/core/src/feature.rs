@@ -183,11 +183,14 @@ pub enum Feature {
     MeshSettingsApply,
     /// Links to other clusters, and exports to them.
     Links,
+
+    /// An entry can't begin a dry run while a mode is enforced. Before, only servers refuse to propose one.
+    DryRunsNeedOpenMode,
 }
 
 impl Feature {
     /// Any feature of the highest level.
-    pub(crate) const NEWEST: Self = Self::RegistrationsRestartRemoval;
+    pub(crate) const NEWEST: Self = Self::DryRunsNeedOpenMode;
 
     /// First feature level that has this feature. It never changes after a release.
     pub const fn level(self) -> u32 {
@@ -274,6 +277,8 @@ impl Feature {
             | Self::RecentFailuresOutlastHolds
             | Self::OwnFailuresAreNotHeld
             | Self::LostLocksAreNotHeld => 9,
+            // Release 0.7.0.
+            Self::DryRunsNeedOpenMode => 10,
         }
     }
 }

@@ -388,7 +388,7 @@ impl AccessControl {
     pub(crate) fn rights_changed(&self, state: &State, sender: Sender<'_>) -> Option<Index> {
         let governance = state.governance();
         let settings = governance.settings();
-        if settings.content.mode == Mode::Open || settings.content.dry_run {
+        if !settings.content.is_enforced() {
             return Some(settings.modify_index);
         }
         let principal = self.holders.find(state, sender).ok()?.principal;
@@ -466,8 +466,7 @@ impl AccessControl {
 /// True if the mode enforces nothing, but changes of governance need a credential all the same. A token, an
 /// authority or an invitation that a stranger makes would outlast the mode `open` and a dry run.
 fn guards_governance(governance: &Governance) -> bool {
-    let settings = &governance.settings().content;
-    (settings.mode == Mode::Open || settings.dry_run) && governance.has_server_identity()
+    !governance.settings().content.is_enforced() && governance.has_server_identity()
 }
 
 /// Name of a principal in a refusal. Consul's texts call it an accessor id, so they get one also for an operator.

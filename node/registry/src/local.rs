@@ -184,9 +184,8 @@ impl Local {
 impl Registry for Local {
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
         self.check_leader()?;
-        command.check_sent()?;
         let state = self.hub.newest();
-        state.admits(&command)?;
+        state.check_proposal(&command)?;
         self.access.prepare(&state, cx.credential.as_ref()).await;
         let authorization =
             self.access.authorize_numbered(&state, cx.into(), Write::Command(&command), cx.request)?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Answer, Index, Query, Revision, State, Topic, WallTime,
-    access::{Decision, Mode, Need, Secrecy},
+    access::{Decision, Need, Secrecy},
 };
 
 pub use self::check_secrets::remove_secrets;
@@ -125,7 +125,7 @@ impl View {
     #[doc(hidden)]
     pub fn allows_protected(&self, need: &Need) -> bool {
         let settings = &self.state.governance().settings().content;
-        settings.mode == Mode::Open || settings.dry_run || self.explain(need).allowed
+        !settings.is_enforced() || self.explain(need).allowed
     }
 
     /// True if a query with this need wouldn't be refused in the present mode. No refusal is logged. A dry run
@@ -145,7 +145,7 @@ impl View {
     #[doc(hidden)]
     pub fn credential_expiry(&self) -> Option<WallTime> {
         let settings = &self.state.governance().settings().content;
-        let is_enforced = settings.mode != Mode::Open && !settings.dry_run;
+        let is_enforced = settings.is_enforced();
         is_enforced.then(|| self.access.author(&self.state, (&self.cx).into()).expires)?
     }
 

@@ -427,7 +427,7 @@ impl Registry for NodeRegistry {
             self.check_mode_matches_config(cx, rights::is_governance(&command)).await?;
             self.check_lowering(&command)?;
             // The leader checks the command again. Here an invalid one costs no call, and needs no leader.
-            admission::check(&command, &self.hub.newest())?;
+            self.hub.newest().check_proposal(&command)?;
             self.prepare(cx).await;
             if let Some(applied) = self.try_renewal(cx, &command).await? {
                 return Ok(applied);

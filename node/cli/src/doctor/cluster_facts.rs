@@ -31,6 +31,8 @@ pub(crate) struct ClusterFacts {
     pub(super) mesh_root_expires_ms: Option<u64>,
     /// Settings of access control.
     pub(super) governance: Result<v1::GovernanceStatusResponse, Obstacle>,
+    /// Number of stored secrets that everybody can read because of a dry run.
+    pub(super) exposed_secrets: Result<usize, Obstacle>,
     /// Grants and tokens that the servers have seen.
     pub(super) used: Result<UsedCredentials, Obstacle>,
 }

@@ -74,6 +74,10 @@ async fn gather_through(
         used,
         stale.mesh.ca()
     );
+    let exposed_secrets = match &governance {
+        Ok(status) if status.dry_run => stale.secrets.list("").await.map(|secrets| secrets.len()),
+        Ok(_) | Err(_) => Ok(0),
+    };
     let mesh_root = mesh.into_iter().flat_map(|ca| ca.roots).find(|root| root.active);
     if let Ok(Some(status)) = &mut mirror {
         let problem = spine_mirror::restore_problem(status, &cluster.cluster_id);
@@ -89,6 +93,7 @@ async fn gather_through(
         ca: ca.map_err(Obstacle::from),
         mesh_root_expires_ms: mesh_root.map(|root| root.not_after_ms),
         governance: governance.map_err(Obstacle::from),
+        exposed_secrets: exposed_secrets.map_err(Obstacle::from),
         used: used.map_err(Obstacle::from),
     })
 }

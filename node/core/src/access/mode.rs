@@ -99,3 +99,16 @@ tagged_fields! {
         grants_accepted_from: WallTime => GrantsAcceptedFrom,
     }
 }
+
+impl AccessSettings {
+    /// Reason why no dry run begins while a mode is enforced. A request session may store it, so another text
+    /// needs a new feature level.
+    #[doc(hidden)]
+    pub const DRY_RUN_REFUSAL: &str = "a dry run enforces no mode, so every client could write and read secrets; \
+        switch the mode without a dry run, or first turn access control off with `spine governance mode open`";
+
+    /// True if requests without their rights are refused.
+    pub fn is_enforced(&self) -> bool {
+        self.mode != Mode::Open && !self.dry_run
+    }
+}

@@ -10,7 +10,7 @@ use std::{fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ANONYMOUS, Authorization, CredentialId, Governance, Mode, Need, PolicyLinks, ROOT, RequestAuthor,
+    ANONYMOUS, Authorization, CredentialId, Governance, Need, PolicyLinks, ROOT, RequestAuthor,
     consul::is_builtin_policy,
 };
 use crate::id::Index;
@@ -58,7 +58,7 @@ impl Governance {
     ) -> Result<(), Stale> {
         let Authorization { author, ranges, governance_revision } = authorization;
         let settings = self.settings();
-        if author.is_cluster || settings.content.mode == Mode::Open || settings.content.dry_run {
+        if author.is_cluster || !settings.content.is_enforced() {
             return Ok(());
         }
         if settings.modify_index > *governance_revision {

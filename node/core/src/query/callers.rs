@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Answer, Query};
 use crate::{
-    access::{Access, Mode, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource},
     event::Topic,
     id::ServiceName,
     state::State,
@@ -21,7 +21,7 @@ impl Query for DefaultIntention {
 
     fn ask(&self, state: &State) -> Answer<bool> {
         let settings = &state.governance().settings().content;
-        let allows = settings.mode == Mode::Open || settings.dry_run || settings.tokens_allow_by_default;
+        let allows = !settings.is_enforced() || settings.tokens_allow_by_default;
         Answer::new(state, vec![Topic::Governance], allows)
     }
 

@@ -2,8 +2,8 @@
 
 use super::State;
 use crate::{
-    access::{ANONYMOUS, Authorization, Need, RequestAuthor, Token},
-    command::{GovernanceChange, GovernanceUpdate},
+    access::{ANONYMOUS, AccessSettings, Authorization, Need, RequestAuthor, Token},
+    command::{Command, GovernanceChange, GovernanceUpdate},
     event::Change,
     feature::Feature,
     outcome::{Outcome, Rejection},
@@ -21,12 +21,40 @@ impl State {
         checked.map_err(Rejection::StaleAuthorization)
     }
 
+    /// Checks a command before it is proposed. A new refusal holds here at every feature level, because the
+    /// result of no entry depends on it.
+    ///
+    /// # Errors
+    /// The command is invalid, needs a higher feature level, or would end access control by a dry run.
+    #[doc(hidden)]
+    pub fn check_proposal(&self, command: &Command) -> Result<(), Rejection> {
+        command.check_sent()?;
+        self.admits(command)?;
+        if let Command::Governance(update) = command {
+            self.check_dry_run(&update.change)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a dry run while a mode is enforced. It sounds harmless, and would end that protection.
+    fn check_dry_run(&self, change: &GovernanceChange) -> Result<(), Rejection> {
+        let is_dry_run = matches!(change, GovernanceChange::SetSettings(settings) if settings.dry_run);
+        if is_dry_run && self.governance.settings().content.is_enforced() {
+            return Err(Rejection::invalid(AccessSettings::DRY_RUN_REFUSAL));
+        }
+        Ok(())
+    }
+
     pub(super) fn update_governance(
         &mut self,
         w: &mut Writer,
         author: &RequestAuthor,
         update: &GovernanceUpdate,
     ) -> Result<Outcome, Rejection> {
+        // The entry that enforces a mode may have been in flight when the leader checked this one.
+        if self.has(Feature::DryRunsNeedOpenMode) {
+            self.check_dry_run(&update.change)?;
+        }
         // The clone is cheap, because it shares all rows. It is dropped after a rejection.
         let mut next = self.governance.clone();
         if matches!(update.change, GovernanceChange::Bootstrap(_))

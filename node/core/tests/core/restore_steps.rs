@@ -1,8 +1,8 @@
 //! A restore in steps: it fits or is refused at once, and needs no more memory than the larger of two states.
 
 use spine_core::{
-    Command, Entry, Guard, InstanceId, KeyRange, NodeName, Put, RULES_KNOWN, Rejection, Repeat, Request,
-    State, Time, WallTime,
+    Command, Entry, Feature, Guard, InstanceId, KeyRange, NodeName, Put, RULES_KNOWN, Rejection, Repeat,
+    Request, State, Time, WallTime,
     access::{Access, Need, Resource, needs},
     codec, limits,
     state::restore_plan::{PlanError, Planner, Survey, is_for_lack_of_room},
@@ -63,7 +63,7 @@ fn restore(state: &mut State, saved: &State, capacity: Option<u64>) -> Result<u6
     while let Some(step) = planner.next_step(state, &mut rows).expect("valid rows") {
         assert!(step.iter().map(codec::encoded_len).sum::<u64>() < 4 * MIB);
         for command in step.into_iter().rev() {
-            assert!(state.rules() < RULES_KNOWN || !command.grows(state.rules()), "{command:?}");
+            assert!(!state.has(Feature::RestoreSteps) || !command.grows(state.rules()), "{command:?}");
             let events = try_apply(state, command).expect("a restore that has begun isn't refused");
             assert!(events < 1_500, "{events}");
             peak = peak.max(state.memory().live);
@@ -117,7 +117,7 @@ fn a_full_cluster_takes_its_own_snapshot_and_no_larger_one() {
 
 #[test]
 fn a_used_up_quota_stops_no_step_and_an_older_level_refuses_at_once() {
-    for level in [RULES_KNOWN - 1, RULES_KNOWN] {
+    for level in [Feature::RestoreSteps.level() - 1, RULES_KNOWN] {
         let full = |prefix| {
             let mut state = state_with(level, [Command::QuotaSet(limits::STATE_QUOTA_MIN)]);
             assert!(keys(prefix, 99, 500_000).any(|put| try_apply(&mut state, put).is_err()));

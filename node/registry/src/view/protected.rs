@@ -4,7 +4,7 @@ use std::{cell::LazyCell, sync::Arc};
 
 use spine_core::{
     Change, GovernanceTables, ProtectedRows, Query,
-    access::{Access, Mode, Need, Resource},
+    access::{Access, Need, Resource},
 };
 
 use super::View;
@@ -48,7 +48,7 @@ impl View {
     /// True if the sender gets all secrets of an answer, whatever its rights are.
     pub(super) fn shows_all_secrets(&self) -> bool {
         let settings = &self.state.governance().settings().content;
-        settings.mode == Mode::Open || settings.dry_run || self.cx.dialect.is_cluster()
+        !settings.is_enforced() || self.cx.dialect.is_cluster()
     }
 
     /// Identity of the rights that decide which secrets an answer has, for an answer that no right to read

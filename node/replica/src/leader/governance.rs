@@ -134,7 +134,7 @@ impl ConfiguredGovernance {
             let text = format!(
                 "a dry run turns access control off, and this server, which has --governance {}, would then \
                  take no writes; switch the mode without a dry run, or first restart the servers with \
-                 --governance open",
+                 --governance open and run `spine governance mode open`",
                 self.mode.as_str()
             );
             text.into()

@@ -209,7 +209,7 @@ impl Admission {
         check_size(client.envelope.content_bytes, self.request_bytes_max)?;
         let write = content.write();
         match write {
-            Write::Command(command) => check(command, state)?,
+            Write::Command(command) => state.check_proposal(command)?,
             Write::Renewal(renewal) => state.admits_renewal(renewal)?,
         }
         let authorization =
@@ -313,12 +313,6 @@ pub(super) fn take_excess<Q: Authorized, A>(
         pending.client.not_proposed();
     }
     excess
-}
-
-/// Checks the content of a command, and that no member has a release that can't read it.
-pub(super) fn check(command: &Command, state: &State) -> Result<(), Rejection> {
-    command.check_sent()?;
-    state.admits(command)
 }
 
 /// Checks that a request fits into an entry.

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::{
     NodeRegistry, PendingAnswer,
-    admission::{self, Authorized},
+    admission::Authorized,
     ask::{Envelope, Pending, PendingRequest},
     gather,
     intake::{COMMANDS, QueuePlace},
@@ -101,7 +101,7 @@ impl NodeRegistry {
     fn may_count(&self, command: &Command, envelope: &Envelope, state: &State) -> bool {
         matches!(command, Command::Put(_) | Command::CheckUpdate(_) | Command::LeaseGrant(_))
             || (self.access.may_write(state, Sender::from(&envelope.requester))
-                && (!envelope.forwarded || admission::check(command, state).is_ok()))
+                && (!envelope.forwarded || state.check_proposal(command).is_ok()))
     }
 }
 

@@ -274,6 +274,28 @@ async fn a_dry_run_that_would_stop_all_writes_is_refused() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn no_server_proposes_a_dry_run_while_a_mode_is_enforced() {
+    // Like the servers of `spine init`, these take writes in any mode.
+    let cluster = governed_cluster(Mode::Open).await;
+    let set_mode = |mode, dry_run| {
+        let mut settings = AccessSettings::default();
+        (settings.mode, settings.dry_run) = (mode, dry_run);
+        GovernanceChange::SetSettings(settings)
+    };
+    govern(&*cluster.registry(0), set_mode(Mode::Writes, false)).await;
+    for node in ALL {
+        let registry = cluster.registry(node);
+        // An error instead of an applied rejection: no entry was made, so the feature level doesn't matter.
+        match registry.propose(&client(Some(ROOT)), update(set_mode(Mode::All, true))).await {
+            Err(Error::Refused(Rejection::Invalid(text))) => assert!(text.contains("mode open"), "{text}"),
+            other => panic!("{other:?}"),
+        }
+        assert_eq!(refusal(registry.propose(&client(None), put("a", "x")).await).0, Reason::NoCredential);
+    }
+    cluster.stop().await;
+}
+
 /// Credential that [`Issuer`] knows.
 const JWT: &str = "ey.jwt.x";
 

@@ -6,7 +6,8 @@ use spine_core::WallTime;
 use super::{ClusterFacts, Finding, not_answered, or_ok};
 use crate::used_credentials::describe;
 
-/// Checks that each server takes writes in the cluster's mode, and that a cluster with identities has one.
+/// Checks that each server takes writes in the cluster's mode, that no dry run exposes secrets, and that a
+/// cluster with identities enforces a mode.
 pub(super) fn mode(facts: &ClusterFacts) -> Vec<Finding> {
     const CHECK: &str = "mode";
     let Ok(present) = &facts.governance else { return Vec::new() };
@@ -26,7 +27,19 @@ pub(super) fn mode(facts: &ClusterFacts) -> Vec<Finding> {
             )
         })
         .collect();
-    if mode == v1::GovernanceMode::Open && facts.ca.as_ref().is_ok_and(|ca| ca.generation > 0) {
+    let exposed = match facts.exposed_secrets {
+        Ok(0) => None,
+        Ok(count) => Some(format!("{count} stored")),
+        Err(_) => Some("their number is unknown".to_owned()),
+    };
+    if let Some(exposed) = exposed {
+        findings.push(Finding::fail(
+            CHECK,
+            "",
+            format!("a dry run lets everybody who reaches the cluster read its secrets ({exposed})"),
+            "end it with `spine governance mode writes` or `all`, and then replace the secrets",
+        ));
+    } else if mode == v1::GovernanceMode::Open && facts.ca.as_ref().is_ok_and(|ca| ca.generation > 0) {
         let measured = "the cluster has identities, but everybody who reaches it may do everything";
         findings.push(Finding::warn(
             CHECK,

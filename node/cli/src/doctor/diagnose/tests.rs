@@ -363,6 +363,7 @@ fn of(count: u64) -> ClusterFacts {
             mode: v1::GovernanceMode::Writes.into(),
             ..Default::default()
         }),
+        exposed_secrets: Ok(0),
         mesh_root_expires_ms: None,
         used: Ok(crate::used_credentials::UsedCredentials::default()),
         ca: Ok(v1::GetClusterCaResponse { generation: 1, ..v1::GetClusterCaResponse::default() }),
@@ -652,4 +653,14 @@ fn short_sessions_are_named_if_one_server_reports_them() {
     let findings = diagnose(&facts);
     let finding = findings.iter().find(|finding| finding.check == "sessions").unwrap();
     assert!(finding.result == Warn && finding.measured.ends_with("patroni and 2 more"), "{finding:?}");
+}
+
+#[test]
+fn a_dry_run_fails_unless_it_is_known_to_expose_no_secret() {
+    let unknown = Err(Obstacle::from(spine_client::Error::NoLeader));
+    for (exposed_secrets, expected) in [(Ok(0), Warn), (Ok(2), Fail), (unknown, Fail)] {
+        let mut facts = ClusterFacts { exposed_secrets, ..of(3) };
+        facts.governance.as_mut().unwrap().dry_run = true;
+        assert_eq!(problems(&facts), [("mode", String::new(), expected)]);
+    }
 }

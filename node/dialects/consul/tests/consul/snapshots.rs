@@ -249,7 +249,7 @@ async fn a_restore_waits_for_a_checkpoint_that_keeps_replaced_values_but_not_for
 
 #[tokio::test(start_paused = true)]
 async fn at_an_older_level_a_restore_waits_for_room_in_the_quota() {
-    let (server, file) = Server::overwritten(RULES_KNOWN - 1).await;
+    let (server, file) = Server::overwritten(Feature::RestoreSteps.level() - 1).await;
     server.apply(Command::QuotaSet(STATE_QUOTA_MIN)).await;
     let compacting = async {
         sleep(limits::RESTORE_ROOM_WAIT_MAX / 100).await;

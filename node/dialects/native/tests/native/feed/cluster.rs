@@ -131,6 +131,10 @@ impl Cluster {
     }
 
     pub(super) fn set_mode(&self, mode: Mode, dry_run: bool) {
+        if dry_run {
+            // A dry run begins only there.
+            self.set_mode(Mode::Open, false);
+        }
         let mut settings = AccessSettings::default();
         (settings.mode, settings.dry_run) = (mode, dry_run);
         self.govern(GovernanceChange::SetSettings(settings));
