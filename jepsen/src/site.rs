@@ -22,7 +22,7 @@ use spine_testbed::{process::Process, wait};
 use crate::net::{Host, Matrix, Network, Node};
 
 /// Time limit of each command, and of each wait for a cluster.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(2);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 /// Place of the run's directory in its mount namespace. The user may be unable to reach the real one.
 const ROOT: &str = "/srv";
 /// Directory to which the servers write backups.

@@ -36,7 +36,8 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 pub const CHECK_TTL: Duration = Duration::from_secs(10);
 /// Time by which the checks that a host times may outlast their TTL when it dies: half of its lease.
 const TIMED_LONGER: Duration = LEASE.checked_div(2).expect("2 isn't 0");
-/// Greatest lag of an agent's copy in a small fleet: the interval of the beats, and 2 s.
+/// Greatest lag of an agent's copy in a small fleet: the interval of the beats, 1.5 s, and 2 s. The manual
+/// promises this bound. It follows from those two timers, so no build is faster.
 pub const COPY_LAG: Duration = Duration::from_millis(3_500);
 /// Longest election timeout of the servers in a run.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);

@@ -110,13 +110,16 @@ impl Timing {
             // A hold begins when the leases of the hosts end, after 30 s.
             HolderFault::CutMany => 55,
             _ if has_slow => 55,
-            _ => 30,
+            // The servers are built like this program. Unoptimized ones show only that a successor comes.
+            _ if cfg!(debug_assertions) => 30,
+            _ => 25,
         };
         Self {
             // The waiting programs take their places. Patroni and the agents renew every 10 s, and each run
             // meets another phase of that.
             before: Duration::from_secs(3 + u64::from(trial.run.saturating_sub(1)) * 7 % 10),
             fault: Duration::from_secs(fault),
+            // This is no deadline: a longer observation can only find more overlaps.
             after: Duration::from_secs(if has_slow { 25 } else { 10 }),
         }
     }

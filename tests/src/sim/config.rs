@@ -74,7 +74,8 @@ impl MembershipConfig {
     }
 
     /// Checks that this membership may follow `before`. At most one voter is removed and one added. A
-    /// change that does both must go by way of a joint configuration of both sets.
+    /// change that does both must go by way of a joint configuration of both sets. One voter alone
+    /// needs none, because each majority of the old voters then overlaps each of the new ones.
     pub(crate) fn may_follow(&self, before: &Self) -> Result<(), String> {
         let right = match (&before.sets[..], &self.sets[..]) {
             ([old], [new]) => old.symmetric_difference(new).count() <= 1,

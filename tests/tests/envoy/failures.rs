@@ -40,6 +40,8 @@ fn a_broken_url_takes_no_last_instance_and_failed_connections_lead_to_the_failov
 
     assert_eq!(Caller::of_path(to_api, "/broken").calls(20), [("500".into(), 20)].into());
     await_stat(admin, "cluster.api.membership_healthy", 0);
+    // Both are degraded. The first that serves a call is healthy again, and takes up to five times its share,
+    // which here is all calls.
     let answers = api.calls(20);
     assert!(answers.keys().all(|name| name == "a1" || name == "a2"), "{answers:?}");
 

@@ -7,6 +7,8 @@ use crate::STEPS;
 pub(crate) const MIB: u64 = 1 << 20;
 /// Limit of the agent, and of each command.
 pub(crate) const CLIENT_LIMIT: u64 = 128 * MIB;
+/// True if this test is optimized, and with it the servers that it builds.
+pub(crate) const IS_OPTIMIZED: bool = !cfg!(debug_assertions);
 
 #[derive(Clone)]
 pub(crate) struct Plan {
@@ -53,13 +55,13 @@ impl Plan {
         }
     }
 
-    /// The case that CI runs on the debug build.
+    /// The case that CI runs. An optimized build runs it within the least limit that a server accepts.
     pub(crate) fn short() -> Self {
         Self {
             // A debug build takes 30 MiB more, for which the least limit has little room.
-            limit: 320 * MIB,
+            limit: if IS_OPTIMIZED { 256 * MIB } else { 320 * MIB },
             // Its checkpoint takes up to 80 s instead of a few. Meanwhile braked writes add half a MiB a second.
-            tolerance: 40 * MIB,
+            tolerance: if IS_OPTIMIZED { 0 } else { 40 * MIB },
             fillings: vec![Filling::Large],
             steps: vec!["lists", "crowds", "commands", "restore", "catch-up"],
             routes: vec!["GET /v1/kv/".to_owned()],

@@ -220,8 +220,9 @@ impl Connection {
             (Sender::Grpc(sender), Request::Grpc { path, frames, stays_open }) => {
                 let head = head.method("POST").uri(format!("http://{}/{path}", self.to));
                 let mut head = head.header("content-type", "application/grpc").header("te", "trailers");
-                if path.ends_with("/Txn") {
-                    // The slowest brake lets the batches of all writers pass in more than the default of 5 s.
+                if path.ends_with("/Txn") && !crate::plan::IS_OPTIMIZED {
+                    // During the slow checkpoints of a debug build, the brake lets the batches of all writers pass
+                    // in more than the default of 5 s.
                     head = head.header("grpc-timeout", "60S");
                 }
                 let mut sender = sender.clone().ready().await?;

@@ -88,6 +88,7 @@ impl<'a> Observed<'a> {
                 Program::ConsulLock | Program::SpineLock => COMMAND_STOPS_IN,
                 Program::Rust | Program::Python => Duration::ZERO,
             };
+            // The keys are deleted one after another, and no holder can know before its own is gone.
             let stopped = self.trial.healed.after(DELETION_NOTICED_WITHIN + stops_in);
             overlap = overlap.saturating_sub(self.overlap_within(self.trial.began, stopped));
         }
