@@ -278,10 +278,8 @@ impl Identities {
             if further.get("sub") != claims.get("sub") {
                 return Err(unacceptable("the provider's userinfo is that of somebody else"));
             }
-            // The flag of the ID token doesn't vouch for an address that only the userinfo has.
-            if let (None, Some(flag)) = (claims.get("email"), further.get("email_verified"))
-                && !flag.is_null()
-            {
+            // The flag of the ID token doesn't vouch for an address from the userinfo.
+            if let Some(flag) = further.get("email_verified").filter(|flag| jwt::denies_verification(flag)) {
                 claims["email_verified"] = flag.clone();
             }
             for (name, value) in further {

@@ -222,15 +222,30 @@ pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
     found.filter(|value| !value.is_null())
 }
 
-/// True if the claim `name` is an email address, and the issuer says anything but that it has verified it.
+/// True if the claim `name` has an email address, and the issuer says anything but that it has verified it.
 ///
 /// Issuers also nest the address or give it a prefix, as in `/user/email`. Then a flag beside it decides, and
 /// otherwise the standard one. Some send the flag as a text. Without a flag the address counts: many issuers
 /// have only verified addresses, and send none.
 pub(super) fn is_unverified_address(claims: &Value, name: &str) -> bool {
+    let is_address = name.to_ascii_lowercase().ends_with("email") || repeats_address(claims, name);
     let flag = || claim(claims, &format!("{name}_verified")).or_else(|| claim(claims, "email_verified"));
-    let is_true = |flag| text(flag).and_then(|text| parse_bool(&text)) == Some(true);
-    name.ends_with("email") && flag().is_some_and(|flag| !is_true(flag))
+    is_address && flag().is_some_and(denies_verification)
+}
+
+/// True if a claim such as `preferred_username` has the text of `email`. The issuer always vouches for `sub`.
+fn repeats_address(claims: &Value, name: &str) -> bool {
+    let (Some(address), Some(value)) = (claims["email"].as_str(), claim(claims, name)) else { return false };
+    let elements = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let mut texts = elements.iter().filter_map(Value::as_str);
+    !matches!(name, "sub" | "/sub")
+        && address.contains('@')
+        && texts.any(|text| text.eq_ignore_ascii_case(address))
+}
+
+/// True for each value of `email_verified` but null and the spellings of true.
+pub(super) fn denies_verification(flag: &Value) -> bool {
+    !flag.is_null() && text(flag).and_then(|text| parse_bool(&text)) != Some(true)
 }
 
 /// Text of a claim. As in Consul, a number has no fraction.

@@ -79,10 +79,12 @@ async fn a_rule_that_uses_an_unverified_address_gives_nothing() {
 async fn a_login_that_needs_the_address_says_so_wherever_the_issuer_puts_it() {
     for (claim, further) in [
         ("/email", json!({ "email": "boss", "email_verified": false })),
+        ("userEmail", json!({ "userEmail": "boss", "email_verified": false })),
+        ("upn", json!({ "upn": "Boss@x.test", "email": "boss@x.test", "email_verified": false })),
         ("/user/email", json!({ "user": { "email": "boss", "email_verified": false } })),
         ("https://x.test/email", json!({ "https://x.test/email": "boss", "email_verified": false })),
     ] {
-        let registered = Registered::with_address(claim, &[rule("value.mail == boss", "boss")]).await;
+        let registered = Registered::with_address(claim, &[rule("oss in value.mail", "boss")]).await;
         let error = registered.log_in_with(&further).await.unwrap_err();
         assert!(error.starts_with("403") && error.contains("address isn't verified"), "{claim}: {error}");
     }
