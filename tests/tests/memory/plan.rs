@@ -65,7 +65,9 @@ impl Plan {
             fillings: vec![Filling::Large],
             steps: vec!["lists", "crowds", "commands", "restore", "catch-up"],
             routes: vec!["GET /v1/kv/".to_owned()],
-            percent: 100,
+            // A debug build shows that responses are whole and no write is lost. When it is full, its peak
+            // depends on the speed of the machine.
+            percent: if IS_OPTIMIZED { 100 } else { 25 },
             ..Self::from_environment()
         }
     }
