@@ -1,4 +1,5 @@
 #!/bin/bash
+# shellcheck disable=SC2015,SC2016 # These findings are older than the linter.
 # Runs the Debian package on machines that systemd-nspawn boots. See systemd.rs.
 #
 #     systemd.sh SCENARIO SYSTEM PACKAGES

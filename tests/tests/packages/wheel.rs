@@ -1,10 +1,10 @@
-//! The package `hms_spine`: its wheel, and its tests that need real servers.
+//! The wheel of the package `hms_spine`.
 
 use std::process::Command;
 
 use spine_tests::{
-    compat::{self, must, output},
-    spine_process::{self, SpineProcess},
+    compat::{must, output},
+    spine_process::SpineProcess,
 };
 use spine_x::package;
 
@@ -30,14 +30,4 @@ fn installed_alone_it_registers_and_finds_a_service() {
     // -S hides all other packages of this machine.
     python.args(["-S", "-c", PROGRAM, &server.url("")]);
     assert_eq!(output(python.env("PYTHONPATH", installed)), "http://127.0.0.1:8001\n");
-}
-
-#[test]
-fn its_tests_with_real_servers_pass() {
-    let package = repository().join("client/python");
-    let environment = compat::python_environment("pytest", &package.join("tests/live/requirements.txt"));
-    let mut pytest = Command::new(environment.join("bin/python"));
-    // No bytecode beside the sources, so that the checkout doesn't change.
-    pytest.args(["-B", "-m", "pytest", "-q", "tests/live"]).current_dir(package);
-    must(pytest.env("SPINE_BIN", spine_process::binary()));
 }

@@ -28,7 +28,10 @@ static GO_PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
     assert_eq!(project.generate("--go_out", &project.tools()), "");
     let program = project.0.join("recipes");
     let mut build = compat::go_build(&program, Path::new("."));
-    project.run(build.env("GOFLAGS", "-mod=readonly -buildvcs=false"));
+    // `cargo x lint` can't vet this module, which lacks the stubs in the repository.
+    for command in [&mut build, Command::new("go").arg("vet").env("GOTOOLCHAIN", "local")] {
+        project.run(command.env("GOFLAGS", "-mod=readonly -buildvcs=false"));
+    }
     program
 });
 

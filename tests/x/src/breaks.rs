@@ -50,19 +50,19 @@ fn patches(root: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 fn stage(workspace: &Workspace, patch: PathBuf) -> Stage {
-    let (root, target) = (workspace.root.clone(), workspace.target.clone());
+    let workspace = workspace.clone();
     let name = patch.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     Stage::prepared(format!("break: {name}"), move || {
         let seeds = seeds(&patch)?;
-        let tree = target.join("breaks/tree");
-        copy(&root, &tree)?;
+        let tree = workspace.target.join("breaks/tree");
+        copy(&workspace, &tree)?;
         apply(&patch, &tree)?;
         version::stamp(&tree, concat!(env!("CARGO_PKG_VERSION"), "+broken"))
             .map_err(|error| format!("{}: {error}", tree.display()))?;
         let mut build = cargo_into("breaks");
         build.args(["build", "--workspace", "--example", "sim"]).current_dir(&tree);
         must(&mut build)?;
-        let mut run = Command::new(target.join("breaks/debug/examples/sim"));
+        let mut run = Command::new(workspace.target.join("breaks/debug/examples/sim"));
         run.arg("--until-found").args(seeds);
         Ok(run)
     })
@@ -77,14 +77,9 @@ fn seeds(patch: &Path) -> Result<Vec<String>, String> {
 }
 
 /// Copies the checkout to `tree`. Files that are the same aren't touched, so that little is built again.
-fn copy(root: &Path, tree: &Path) -> Result<(), String> {
-    let listed = Command::new("git")
-        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-        .current_dir(root)
-        .output()
-        .map_err(|error| format!("git does not start: {error}"))?;
-    for name in String::from_utf8_lossy(&listed.stdout).split_terminator('\0') {
-        let (from, to) = (root.join(name), tree.join(name));
+fn copy(workspace: &Workspace, tree: &Path) -> Result<(), String> {
+    for name in workspace.files()? {
+        let (from, to) = (workspace.root.join(&name), tree.join(&name));
         let Ok(wanted) = fs::read(&from) else { continue };
         if fs::read(&to).is_ok_and(|there| there == wanted) {
             continue;

@@ -4,89 +4,128 @@
 //! built before they begin, because a build would disturb them. The lints run beside them at idle priority.
 
 use crate::{
-    jepsen,
-    programs::{self, Lane, Program},
+    breaks, jepsen, lints,
+    programs::{LOG, Lane, Program},
     run::{
         Plan::{self, Parallel, Sequence},
         Stage,
     },
+    selection::Selection,
     stages::{self, part_of, staged},
     workspace::Workspace,
 };
 
-/// Text that ends each run.
-pub(crate) fn left_out() -> String {
-    format!(
-        "These test programs have not run, nor have more faults, more seeds and `cargo x smoke`. CONTRIBUTING.md says when \
-         to run them:
-{}",
-        programs::left_out().join("
-")
-    )
-}
-
 /// Stages that decide whether a change is accepted.
-pub(crate) fn plan(workspace: &Workspace) -> Plan {
-    Sequence(vec![stages::tests(workspace).into(), after_tests(workspace)])
+pub(crate) fn plan(workspace: &Workspace, selection: &Selection) -> Plan {
+    Sequence(vec![stages::tests(workspace, &["--workspace"]).into(), after_tests(workspace, selection)])
 }
 
 /// All of them but `cargo test --workspace`.
-pub(crate) fn after_tests(workspace: &Workspace) -> Plan {
-    let tests = Sequence(vec![preparation(workspace), clients(workspace), faults(workspace)]);
+pub(crate) fn after_tests(workspace: &Workspace, selection: &Selection) -> Plan {
+    // Cargo locks a target directory while it compiles, and each test program is started by cargo.
+    let elsewhere = |lint: Stage| lint.with_variable("CARGO_TARGET_DIR", workspace.target.join("x/lints"));
+    let mut background: Vec<_> = lints::rust(workspace).into_iter().map(elsewhere).collect();
+    background.push(lints::go(workspace));
+    Sequence(vec![lints::quick(workspace).into(), with_background(workspace, selection, background)])
+}
+
+/// Their tests that a selection has.
+pub(crate) fn selected(workspace: &Workspace, selection: &Selection) -> Plan {
+    with_background(workspace, selection, Vec::new())
+}
+
+/// Every test program whole, one after another. `faults` and `memory` judge their bounds on optimized servers.
+pub(crate) fn everything(workspace: &Workspace) -> Result<Plan, String> {
+    let commands = [
+        vec![stages::system()],
+        lints::all(workspace),
+        stages::test(workspace),
+        stages::python(workspace),
+        stages::compat(workspace),
+        stages::upgrade(workspace),
+        stages::faults(workspace),
+        vec![stages::memory(workspace)],
+        stages::sim(workspace),
+        breaks::stages(workspace, &[])?,
+        stages::bench_smoke(workspace),
+        stages::outside(workspace),
+    ];
+    Ok(Sequence(commands.map(Plan::from).into()))
+}
+
+/// The selected tests. Stages in the background only compute, and get the processor time that the waiting tests
+/// leave.
+fn with_background(workspace: &Workspace, selection: &Selection, mut background: Vec<Stage>) -> Plan {
+    if selection.covers(&["examples/embedded", "node/src/lib.rs", "node/Cargo.toml", "node/api/"]) {
+        background.push(part_of(workspace, "embedding", &["a_program_compiles"]));
+    }
+    if selection.covers(LOG) || selection.covers(&["node/core/src", "node/registry/src", "tests/src/sim"]) {
+        background.push(stages::simulate(workspace, &["--seeds", "1..5"]));
+        background.push(stages::simulate(workspace, &["--life", "--seeds", "1..3"]));
+    }
+    let background: Vec<_> = background.into_iter().map(Stage::when_idle).collect();
+    let lanes = |lanes: &[Lane]| Parallel(lanes.iter().map(|one| lane(workspace, selection, *one)).collect());
+    let tests = Sequence(vec![
+        preparation(workspace, selection),
+        lanes(&[Lane::Clients1, Lane::Clients2, Lane::Clients3]),
+        lanes(&[Lane::Faults1, Lane::Faults2]),
+        lanes(&[Lane::Alone]),
+        harness(workspace, selection),
+    ]);
     // The proof that a seed repeats runs alone: a seed that gets next to no processor time doesn't always
     // repeat.
-    Sequence(vec![Parallel(vec![tests, background(workspace)]), lane(workspace, Lane::Simulation)])
+    Sequence(vec![Parallel(vec![tests, background.into()]), lanes(&[Lane::Simulation])])
 }
 
 /// All builds, beside what needs no compiler.
-fn preparation(workspace: &Workspace) -> Plan {
-    let builds = vec![stages::build_all(workspace), stages::build_previous_release(workspace)];
-    // The Python client's tests wait for a registry that they simulate themselves.
-    let others = Sequence(vec![
-        stages::system().into(),
-        stages::python(workspace).into(),
-        stages::dependencies(workspace).into(),
-    ]);
-    Parallel(vec![builds.into(), others])
-}
-
-/// Stages that only compute. They get the processor time that the waiting tests leave.
-fn background(workspace: &Workspace) -> Plan {
-    // Cargo locks a target directory while it compiles, and each test program is started by cargo.
-    let elsewhere = |lint: Stage| lint.with_variable("CARGO_TARGET_DIR", workspace.target.join("x/lints"));
-    let mut stages: Vec<Stage> = stages::check(workspace).into_iter().map(elsewhere).collect();
-    stages.extend([
-        part_of(workspace, "embedding", &["a_program_compiles"]),
-        stages::simulate(workspace, &["--seeds", "1..5"]),
-        stages::simulate(workspace, &["--life", "--seeds", "1..3"]),
-    ]);
-    stages.into_iter().map(Stage::when_idle).collect::<Vec<_>>().into()
-}
-
-/// Third-party clients, tutorials and upgrades, in three lists of about the same time.
-fn clients(workspace: &Workspace) -> Plan {
-    let lanes = [Lane::Clients1, Lane::Clients2, Lane::Clients3];
-    Parallel(lanes.map(|one| lane(workspace, one)).into())
+fn preparation(workspace: &Workspace, selection: &Selection) -> Plan {
+    let names = || selection.programs().map(|program| program.name);
+    let mut builds = vec![stages::build_tests(workspace, names())];
+    if names().any(|name| name == "upgrade" || name == "secure_cluster") {
+        builds.push(stages::build_previous_release(workspace));
+    }
+    let mut others = vec![stages::system()];
+    let mut afterwards = Vec::new();
+    if selection.covers(&["client/python/", "docs/getting-started.md", "node/dialects/consul/src"]) {
+        // These wait for a registry that they simulate themselves.
+        others.push(stages::pytest(workspace, "tests"));
+        afterwards.push(stages::pytest(workspace, "tests/live"));
+    }
+    Sequence(vec![Parallel(vec![builds.into(), others.into()]), afterwards.into()])
 }
 
 /// Programs of a lane, one after another.
-fn lane(workspace: &Workspace, lane: Lane) -> Plan {
+fn lane(workspace: &Workspace, selection: &Selection, lane: Lane) -> Plan {
     let stages = |program: &Program| match program.part_in_ci {
         [] => staged(workspace, &[program.name]),
         part => vec![part_of(workspace, program.name, part)],
     };
-    lane.programs().flat_map(stages).collect::<Vec<_>>().into()
+    selection
+        .programs()
+        .filter(|program| program.lane == Some(lane))
+        .flat_map(stages)
+        .collect::<Vec<_>>()
+        .into()
 }
 
-fn faults(workspace: &Workspace) -> Plan {
+/// Short runs of the harness in `jepsen/`, each with the paths that it tests most directly.
+fn harness(workspace: &Workspace, selection: &Selection) -> Plan {
+    let run = |stage: Stage, subjects: &[&str]| {
+        let is_selected = selection.covers(subjects) || selection.covers(&["jepsen/src"]);
+        Plan::from(Vec::from_iter(is_selected.then_some(stage)))
+    };
     Sequence(vec![
-        Parallel(vec![lane(workspace, Lane::Faults1), lane(workspace, Lane::Faults2)]),
-        lane(workspace, Lane::Alone),
         Parallel(vec![
-            vec![jepsen::on_keys(workspace), jepsen::on_services(workspace)].into(),
-            vec![jepsen::on_mesh(workspace), jepsen::on_hosts(workspace, 4)].into(),
+            Sequence(vec![
+                run(jepsen::on_keys(workspace), LOG),
+                run(jepsen::on_services(workspace), &["node/core/src", "node/replica/src"]),
+            ]),
+            Sequence(vec![
+                run(jepsen::on_mesh(workspace), &["node/dialects/xds/src"]),
+                run(jepsen::on_hosts(workspace, 4), &["node/agent/src"]),
+            ]),
         ]),
-        jepsen::on_holders(workspace).into(),
-        jepsen::on_tasks(workspace).into(),
+        run(jepsen::on_holders(workspace), &["client/src", "client/python/src", "node/cli/src/lock"]),
+        run(jepsen::on_tasks(workspace), &["node/server/src/identity", "node/server/src/setup"]),
     ])
 }

@@ -84,10 +84,18 @@ pub(crate) fn is_root() -> bool {
 
 /// Runs a program that must succeed.
 pub(crate) fn must(program: &mut Command) -> Result<(), String> {
+    output(program.stdout(Stdio::inherit())).map(drop)
+}
+
+/// The same, and returns its standard output.
+pub(crate) fn output(program: &mut Command) -> Result<String, String> {
     let named = program.get_program().to_string_lossy().into_owned();
-    let status =
-        program.stdin(Stdio::null()).status().map_err(|error| format!("{named} does not start: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("{named} ended with {status}")) }
+    let ended = program.stdin(Stdio::null()).stderr(Stdio::inherit()).output();
+    let ended = ended.map_err(|error| format!("{named} does not start: {error}"))?;
+    if !ended.status.success() {
+        return Err(format!("{named} ended with {}", ended.status));
+    }
+    Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }
 
 #[cfg(test)]

@@ -4,23 +4,18 @@ use std::{fs, path::PathBuf, process::Command};
 
 use spine_x::cache;
 
-use crate::{
-    install,
-    run::Stage,
-    stages::{self, in_root},
-    workspace::Workspace,
-};
+use crate::{install, run::Stage, stages, workspace::Workspace};
 
 /// The harness's workloads on keys.
 const KEYS: &str = "set,register,watch,append,lock,lease";
 /// The same on servers that ask for credentials, which are revoked while clients use them.
 const GOVERNED_KEYS: &str = "revocation,set,register,watch,append,lock,lease";
 
-/// `cargo x jepsen`: any command of the harness, on the optimized server.
+/// `cargo x jepsen`: any command of the harness.
 pub(crate) fn any(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let mut build = in_root(workspace, ["build", "--release", "--bin", "spine", "--bin", "spine-jepsen"]);
-    let harness = with_all_programs(workspace, command(workspace, "release", &arguments));
+    let mut build = stages::build_programs(workspace);
+    let harness = with_all_programs(workspace, command(workspace, &arguments));
     let patroni = (arguments.first() == Some(&"holders")).then(|| patroni(workspace));
     // The build is no stage of its own: after its failure, the next stage would test an earlier binary.
     let run = Stage::prepared("jepsen", move || {
@@ -37,9 +32,9 @@ pub(crate) fn any(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
 /// Checks that the harness finds errors and that its faults have an effect, and one run for each of the most
 /// common faults.
 pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
-    let doctor = with_all_programs(workspace, command(workspace, "debug", &["doctor"]));
+    let doctor = with_all_programs(workspace, command(workspace, &["doctor"]));
     let mut stages = vec![
-        Stage::tool("jepsen, self-test", command(workspace, "debug", &["self-test"])),
+        Stage::tool("jepsen, self-test", command(workspace, &["self-test"])),
         stages::build_previous_release(workspace),
         Stage::prepared("jepsen, doctor", doctor),
         run(workspace, "plain", "kill", GOVERNED_KEYS, "32s"),
@@ -68,7 +63,7 @@ pub(crate) fn on_services(workspace: &Workspace) -> Stage {
 
 /// Services on ten hosts with agents, under the three faults of a seed. Five seeds have every kind.
 pub(crate) fn on_hosts(workspace: &Workspace, seed: u64) -> Stage {
-    let hosts = command(workspace, "debug", &["hosts", "--seed", &seed.to_string()]);
+    let hosts = command(workspace, &["hosts", "--seed", &seed.to_string()]);
     Stage::tool(format!("jepsen, hosts, seed {seed}"), hosts)
 }
 
@@ -81,18 +76,18 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
         "--fault=cut,delete_key",
         "--runs=1",
     ];
-    Stage::tool("jepsen, holders", command(workspace, "debug", &arguments))
+    Stage::tool("jepsen, holders", command(workspace, &arguments))
 }
 
 /// Two of the manual's tasks on a secure cluster, as an operator types them.
 pub(crate) fn on_tasks(workspace: &Workspace) -> Stage {
-    Stage::tool("jepsen, operate", command(workspace, "debug", &["operate", "--task=rotate,restore"]))
+    Stage::tool("jepsen, operate", command(workspace, &["operate", "--task=rotate,restore"]))
 }
 
 /// Traffic through real sidecars, while servers are killed, paused and cut off.
 pub(crate) fn on_mesh(workspace: &Workspace) -> Stage {
     let arguments = ["run", "--workload", "mesh", "--time", "45s", "--fault", "kill,pause,partition,route"];
-    let (mut run, envoy) = (command(workspace, "debug", &arguments), envoy(workspace));
+    let (mut run, envoy) = (command(workspace, &arguments), envoy(workspace));
     Stage::prepared("jepsen, mesh", move || {
         run.env("SPINE_ENVOY_BINARY", envoy()?);
         Ok(run)
@@ -101,14 +96,13 @@ pub(crate) fn on_mesh(workspace: &Workspace) -> Stage {
 
 fn run(workspace: &Workspace, shape: &str, faults: &str, workloads: &str, time: &str) -> Stage {
     let arguments = ["run", "--shape", shape, "--workload", workloads, "--time", time, "--fault", faults];
-    Stage::tool(format!("jepsen under {faults}"), command(workspace, "debug", &arguments))
+    Stage::tool(format!("jepsen under {faults}"), command(workspace, &arguments))
 }
 
 /// Command of the harness, and of the server that was built with it. Its files go to the target directory.
-fn command(workspace: &Workspace, profile: &str, arguments: &[&str]) -> Command {
-    let built = workspace.target.join(profile);
-    let mut run = Command::new(built.join("spine-jepsen"));
-    run.args(arguments).current_dir(&workspace.target).env("SPINE_BIN", built.join("spine"));
+fn command(workspace: &Workspace, arguments: &[&str]) -> Command {
+    let mut run = Command::new(workspace.binary("spine-jepsen"));
+    run.args(arguments).current_dir(&workspace.target).env("SPINE_BIN", workspace.binary("spine"));
     run.env("PYTHONPATH", workspace.root.join("client/python/src"));
     run
 }

@@ -2,24 +2,27 @@
 //!
 //! | command | runs |
 //! |---|---|
+//! | `cargo x changed [BASE]` | the lints, and the tests that the changes since `BASE` or `main` can affect |
 //! | `cargo x check` | formatting, clippy and rustdoc, each with warnings as errors |
+//! | `cargo x lint` | the same, and the linters of Python, shell, Go, JavaScript, workflows and dependencies |
 //! | `cargo x test` | `cargo test --workspace`: offline, unprivileged; and a program outside the workspace |
 //! | `cargo x outside` | the manual's Rust programs in new crates, from the last commit and on the newest dependencies |
 //! | `cargo x python` | the tests of `client/python` in an environment of their own |
 //! | `cargo x compat` | unmodified third-party clients, both tutorials and the demo, against the built binary |
 //! | `cargo x upgrade` | clusters of earlier releases, built from the history, upgraded under load |
-//! | `cargo x faults` | kills, partitions and power cuts (root: namespaces, loop devices) |
-//! | `cargo x memory` | full servers under a watchdog of their memory, on the release build; `tests/tests/memory/main.rs` has its variables |
-//! | `cargo x jepsen ARGUMENT…` | a command of the harness in `jepsen/`, such as `matrix`, on the release build (root) |
+//! | `cargo x faults` | kills, partitions and power cuts of optimized servers (root: namespaces, loop devices) |
+//! | `cargo x memory` | full servers under a watchdog of their memory, on an optimized build; `tests/tests/memory/main.rs` has its variables |
+//! | `cargo x jepsen [--release] ARGUMENT…` | a command of the harness in `jepsen/`, such as `matrix`, on an optimized build (root) |
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
 //! | `cargo x sim [--release] [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
 //! | `cargo x fuzz [TARGET…] [--time 10m]` | the targets of `tests/fuzz` under libFuzzer, one after another |
 //! | `cargo x mutants [ARGUMENT…]` | whether the tests notice small changes of the rules; takes hours |
-//! | `cargo x ci` | most of the above, partly in parallel, and the totals at the end |
-//! | `cargo x ci-rest` | the same without `cargo test --workspace`, which `.ci/run` calls by itself |
+//! | `cargo x ci [--share N]` | most of the above, partly in parallel, and the totals at the end |
+//! | `cargo x ci-rest [--share N]` | the same without `cargo test --workspace`, which `.ci/run` calls by itself |
+//! | `cargo x ci --all` | every test, with the bounds on time and memory; takes hours |
 //! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
-//! | `cargo x bench [--quick]` | Spine beside Consul and etcd, on the release build; `tests/src/bench/main.rs` has all options |
+//! | `cargo x bench [--trial] [--quick]` | Spine beside Consul and etcd, on the release build, or for a trial the incremental one; `tests/src/bench/main.rs` has all options |
 //! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
 //! | `cargo x release [--binary FILE]` | no test: the same, with the Helm chart, the SBOM and checksums, in `target/dist` |
 //!
@@ -29,24 +32,29 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for people at a terminal")]
 
 mod breaks;
+mod changed;
 mod ci;
+mod cpu;
 mod debian;
 mod fuzz;
 mod install;
 mod jepsen;
+mod lints;
 mod mutants;
 mod packaging;
 mod programs;
 mod releasing;
 mod run;
+mod selection;
 mod stages;
 mod tally;
 mod workspace;
 
 use std::{fmt::Display, process::ExitCode};
 
-use run::{Plan, Stage};
-use workspace::Workspace;
+use run::Plan;
+use selection::Selection;
+use workspace::{Profile, Workspace};
 
 /// Subcommand without arguments.
 struct Command {
@@ -59,7 +67,12 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "check",
         purpose: "formatting, clippy, rustdoc; warnings are errors",
-        plan: |workspace| stages::check(workspace).into(),
+        plan: |workspace| lints::rust(workspace).into(),
+    },
+    Command {
+        name: "lint",
+        purpose: "the same, and the linters of the other languages",
+        plan: |workspace| lints::all(workspace).into(),
     },
     Command {
         name: "test",
@@ -93,7 +106,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "memory",
-        purpose: "full servers under a watchdog of their memory, on the release build",
+        purpose: "full servers under a watchdog of their memory, on an optimized build",
         plan: |workspace| stages::memory(workspace).into(),
     },
     Command {
@@ -106,12 +119,6 @@ const COMMANDS: &[Command] = &[
         purpose: "the measurements in small, for errors",
         plan: |workspace| stages::bench_smoke(workspace).into(),
     },
-    Command {
-        name: "ci",
-        purpose: "most of the above; decides whether a change is accepted",
-        plan: ci::plan,
-    },
-    Command { name: "ci-rest", purpose: "the same without `cargo test --workspace`", plan: ci::after_tests },
 ];
 
 /// Subcommand that takes arguments.
@@ -123,6 +130,28 @@ struct Tool {
 
 const TOOLS: &[Tool] = &[
     Tool {
+        name: "ci",
+        purpose: "most of the above; decides whether a change is accepted: [--share N | --all]",
+        run: |workspace, arguments| match arguments {
+            [all] if all == "--all" => run_stages(ci::everything(workspace)),
+            _ => run_ci(workspace, arguments, ci::plan),
+        },
+    },
+    Tool {
+        name: "ci-rest",
+        purpose: "the same without `cargo test --workspace`: [--share N]",
+        run: |workspace, arguments| run_ci(workspace, arguments, ci::after_tests),
+    },
+    Tool {
+        name: "changed",
+        purpose: "the lints, and the tests that the changes since a commit can affect: [BASE], or main",
+        run: |workspace, arguments| match arguments {
+            [] => run_changed(workspace, "main"),
+            [base] if !base.starts_with('-') => run_changed(workspace, base),
+            _ => misused(),
+        },
+    },
+    Tool {
         name: "sim",
         purpose: "with --seed N or --seeds A..B just those seeds; with --breaks the planted defects",
         run: |workspace, arguments| match arguments {
@@ -132,8 +161,12 @@ const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "jepsen",
-        purpose: "a command of the fault harness, such as `matrix`, on the release build (root)",
-        run: |workspace, arguments| run_plan(jepsen::any(workspace, arguments).into(), ""),
+        purpose: "a command of the fault harness, such as `matrix`, on an optimized build (root)",
+        run: |workspace, arguments| {
+            let (is_release, arguments) = take_flag(arguments, "--release");
+            let profile = if is_release { Profile::Release } else { Profile::Optimized };
+            run_plan(jepsen::any(&workspace.with_profile(profile), &arguments).into(), "")
+        },
     },
     Tool {
         name: "fuzz",
@@ -147,8 +180,12 @@ const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "bench",
-        purpose: "Spine beside Consul and etcd, on the release build; --quick: smaller",
-        run: |workspace, arguments| run_plan(stages::bench(workspace, arguments).into(), ""),
+        purpose: "Spine beside Consul and etcd, on the release build; --quick: smaller; --trial: incremental build",
+        run: |workspace, arguments| {
+            let (is_trial, arguments) = take_flag(arguments, "--trial");
+            let profile = if is_trial { Profile::Optimized } else { Profile::Release };
+            run_plan(stages::bench(&workspace.with_profile(profile), &arguments).into(), "")
+        },
     },
     Tool { name: "package", purpose: "the static binary and the packages of a release", run: packaging::run },
     Tool {
@@ -168,20 +205,51 @@ fn main() -> ExitCode {
         Err(error) => return failed(&error),
     };
     if let Some(command) = COMMANDS.iter().find(|command| command.name == name && rest.is_empty()) {
-        let note = if name.starts_with("ci") { format!("{}\n\n", ci::left_out()) } else { String::new() };
-        return run_plan((command.plan)(&workspace), &note);
+        return run_plan((command.plan)(&workspace), "");
     }
     TOOLS.iter().find(|tool| tool.name == name).map_or_else(misused, |tool| (tool.run)(&workspace, rest))
+}
+
+/// Runs a plan of CI with the share of the arguments, or else that of the commit.
+fn run_ci(workspace: &Workspace, arguments: &[String], plan: fn(&Workspace, &Selection) -> Plan) -> ExitCode {
+    let selection = match arguments {
+        [] => workspace.git(&["rev-parse", "HEAD"]).and_then(|id| Selection::of_commit(&id)),
+        [option, share] if option == "--share" => match share.parse() {
+            Ok(share @ 1..=programs::SHARES) => Ok(Selection::Share(share)),
+            _ => Err(format!("--share takes a number from 1 to {}", programs::SHARES)),
+        },
+        _ => return misused(),
+    };
+    match selection {
+        Ok(selection) => run_plan(plan(workspace, &selection), &selection.report()),
+        Err(error) => failed(&error),
+    }
+}
+
+fn run_changed(workspace: &Workspace, base: &str) -> ExitCode {
+    let run = |files: Vec<String>| {
+        Ok(run_plan(changed::plan(workspace, &files)?, &Selection::Changed(files).report()))
+    };
+    changed::files(workspace, base).and_then(run).unwrap_or_else(|error| failed(&error))
+}
+
+/// Returns whether the arguments have a flag, and the others.
+fn take_flag(arguments: &[String], flag: &str) -> (bool, Vec<String>) {
+    let others: Vec<_> = arguments.iter().filter(|argument| *argument != flag).cloned().collect();
+    (others.len() < arguments.len(), others)
 }
 
 /// Runs a plan, and prints a note and the totals.
 fn run_plan(plan: Plan, note: &str) -> ExitCode {
     let tally = run::all(plan);
-    println!("{note}{tally}");
+    if !note.is_empty() {
+        println!("{note}\n");
+    }
+    println!("{tally}");
     if tally.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_stages(stages: Result<Vec<Stage>, String>) -> ExitCode {
+fn run_stages(stages: Result<impl Into<Plan>, String>) -> ExitCode {
     stages.map_or_else(|error| failed(&error), |stages| run_plan(stages.into(), ""))
 }
 

@@ -56,7 +56,7 @@ fn parse<'a>(mut arguments: impl Iterator<Item = &'a str>) -> Option<Options> {
     Some(options)
 }
 
-fn build(Workspace { root, target }: &Workspace, options: Options) -> io::Result<()> {
+fn build(Workspace { root, target, .. }: &Workspace, options: Options) -> io::Result<()> {
     let out = target.join("package");
     let spine = out.join("spine");
     if options.formats != [Format::Wheel] {

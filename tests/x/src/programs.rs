@@ -1,17 +1,25 @@
-//! Test programs that `cargo test` leaves out: the command of `cargo x` that runs each of them, and its place
-//! in CI.
+//! Test programs that `cargo test` leaves out: the command of `cargo x` that runs each of them, its place in CI,
+//! and the changes that call for it.
 
 use Lane::{Alone, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
 use Suite::{Compat, Faults, Memory, Outside, Sim, Test, Upgrade};
 
+/// Number of shares of the programs that take turns. A run of CI has one of them.
+pub(crate) const SHARES: u32 = 3;
+
 /// A test program.
 pub(crate) struct Program {
     pub(crate) name: &'static str,
-    suite: Suite,
+    pub(crate) suite: Suite,
     /// `None`: CI leaves it out, and says so.
-    lane: Option<Lane>,
+    pub(crate) lane: Option<Lane>,
+    /// Share to which it belongs, from 1. `None`: it doesn't take turns.
+    pub(crate) share: Option<u32>,
     /// Arguments of the test runner that select the tests for CI. Without any, it runs all.
     pub(crate) part_in_ci: &'static [&'static str],
+    /// Beginnings of the paths that it tests most directly. `cargo x changed` runs it after a change of these, or
+    /// of its own source.
+    pub(crate) subjects: &'static [&'static str],
 }
 
 /// Command of `cargo x` that runs a program.
@@ -48,73 +56,124 @@ pub(crate) enum Lane {
     Simulation,
 }
 
+/// Code that replicates and stores the log.
+pub(crate) const LOG: &[&str] = &["node/replica/src", "node/storage/src"];
+const CONSUL: &str = "node/dialects/consul/src";
+const ETCD: &str = "node/dialects/etcd/src";
+
 /// All programs, in the order in which they run.
-const PROGRAMS: &[Program] = &[
+pub(crate) const PROGRAMS: &[Program] = &[
     // `ci.rs` has the test that compiles the example.
-    Program { part_in_ci: &["--skip", "node_alone::"], ..program("embedding", Test, Some(Clients1)) },
-    program("outside", Outside, None),
-    Program { part_in_ci: &["--skip", "both_tutorials"], ..program("host_agent", Compat, Some(Clients1)) },
-    program("tenants", Compat, Some(Alone)),
-    program("tutorial", Compat, Some(Clients1)),
-    program("secure_cluster", Compat, Some(Alone)),
-    program("demo", Compat, None),
-    Program { part_in_ci: &["--skip", "crate_etcd_client"], ..program("etcd_compat", Compat, Some(Alone)) },
-    program("kubernetes", Compat, None),
-    program("consul_compat", Compat, Some(Clients2)),
-    program("envoy", Compat, Some(Clients2)),
-    program("guide", Compat, Some(Clients3)),
-    program("mirror", Compat, Some(Clients3)),
-    program("monitoring", Compat, Some(Clients3)),
-    program("dns", Compat, Some(Clients3)),
-    program("stubs", Compat, Some(Clients3)),
-    program("backups", Compat, Some(Clients1)),
-    program("programs", Compat, None),
-    program("packages", Compat, None),
-    program("browser", Compat, Some(Alone)),
-    Program { part_in_ci: &["--skip", "older_releases"], ..program("upgrade", Upgrade, Some(Clients2)) },
-    program("crash", Faults, Some(Faults1)),
-    program("powercut_storage", Faults, Some(Faults2)),
-    program("runbooks", Faults, Some(Faults2)),
-    program("failover", Faults, None),
-    program("careless", Faults, None),
-    program("life", Faults, None),
-    program("slow_disk", Faults, None),
-    program("starved", Faults, None),
-    program("nemesis", Faults, None),
-    program("outage", Faults, None),
-    program("memory", Memory, None),
-    Program { part_in_ci: &["three_servers"], ..program("sim_repeats", Sim, Some(Simulation)) },
+    program(
+        "embedding",
+        Test,
+        &["node/replica/src/embedded", "node/server/src", "node/src/lib.rs", "examples/"],
+    )
+    .in_lane(Clients1)
+    .only(&["--skip", "node_alone::"]),
+    program("outside", Outside, &["Cargo.", "docs/embedding.md", "client/README.md"]),
+    program("host_agent", Compat, &["node/agent/src"]).in_lane(Clients1),
+    program("tenants", Compat, &["node/core/src/access", "node/registry/src", "node/dialects/", "proto/"])
+        .in_lane(Alone),
+    program("tutorial", Compat, &["client/python/src", "tests/compat/tutorials"]).in_lane(Clients1),
+    program(
+        "secure_cluster",
+        Compat,
+        &["node/identity/", "node/link/", "node/server/src", "node/src/", "docs/secure-cluster.md"],
+    )
+    .in_lane(Alone)
+    .only(&["--skip", "older_releases"]),
+    program("demo", Compat, &["deploy/demo", "client/python/src"]).in_lane(Clients3).only(&["a_kiosk_goes"]),
+    program("etcd_compat", Compat, &[ETCD, "node/etcd-proto/", "tests/compat/etcd"])
+        .in_lane(Alone)
+        .only(&["--skip", "crate_etcd_client"]),
+    program("kubernetes", Compat, &[ETCD, "node/kubernetes/", "deploy/kubernetes", "docs/kubernetes.md"]),
+    program(
+        "consul_compat",
+        Compat,
+        &[CONSUL, "node/model/src", "tests/compat/clients", "tests/compat/consul"],
+    )
+    .in_lane(Clients2),
+    program(
+        "envoy",
+        Compat,
+        &["node/dialects/xds/", "node/cli/src/connect", "node/cli/src/rollout", "tests/compat/envoy"],
+    )
+    .in_lane(Clients2),
+    program("guide", Compat, &["node/cli/src", "docs/", "README.md"]).in_lane(Clients3),
+    program("mirror", Compat, &["node/mirror/src", "node/cli/src/mirror"]).in_lane(Clients3),
+    program(
+        "monitoring",
+        Compat,
+        &["node/server/src/telemetry", "deploy/grafana", "deploy/prometheus", "docs/monitoring.md"],
+    )
+    .in_lane(Clients3),
+    program("dns", Compat, &["node/dialects/dns/src", "node/server/src/server/dns"]).in_lane(Clients3),
+    program("stubs", Compat, &["proto/", "docs/grpc.md", "tests/compat/stubs"]).in_lane(Clients3),
+    program("backups", Compat, &["node/server/src/backup"]).in_lane(Clients1),
+    program("programs", Compat, &[CONSUL, ETCD]),
+    program("packages", Compat, &["deploy/", "tests/x/src/package"]),
+    program("browser", Compat, &["node/dialects/ui/src", "node/registry/src/login", "tests/compat/browser"])
+        .in_lane(Alone),
+    program("upgrade", Upgrade, &["node/core/src", "node/replica/src", "node/storage/src", "tests/upgrade/"])
+        .in_lane(Clients2)
+        .only(&["--skip", "older_releases"]),
+    program("crash", Faults, LOG).in_lane(Faults1),
+    program("powercut_storage", Faults, &["node/storage/src"]).in_lane(Faults2),
+    program("runbooks", Faults, &["deploy/runbooks", "node/cli/src", "node/replica/src/members"])
+        .in_lane(Faults2),
+    // One test judges times of less than a second. The other needs many writes, and `jepsen` cuts the power too.
+    program("failover", Faults, LOG).in_lane(Faults1).only(&[
+        "--skip",
+        "a_short_pause",
+        "--skip",
+        "power_cuts",
+    ]),
+    program("careless", Faults, &["client/src"]).in_lane(Alone),
+    program("life", Faults, LOG),
+    program("slow_disk", Faults, LOG),
+    program("starved", Faults, LOG),
+    program("nemesis", Faults, &["jepsen/"]),
+    program("outage", Faults, &["jepsen/", "node/core/src/state/hold"]),
+    program(
+        "memory",
+        Memory,
+        &["node/registry/src/memory", "node/replica/src/raft/snapshot", "node/server/src/server"],
+    )
+    .in_lane(Alone)
+    .only(&["--skip", "each_filling"]),
+    program("sim_repeats", Sim, &["node/replica/src", "tests/src/sim"])
+        .in_lane(Simulation)
+        .only(&["three_servers"]),
 ];
 
-const fn program(name: &'static str, suite: Suite, lane: Option<Lane>) -> Program {
-    Program { name, suite, lane, part_in_ci: &[] }
+const fn program(name: &'static str, suite: Suite, subjects: &'static [&'static str]) -> Program {
+    Program { name, suite, lane: None, share: None, part_in_ci: &[], subjects }
 }
 
-/// One line for each command with programs that CI doesn't run completely.
-pub(crate) fn left_out() -> Vec<String> {
-    let line = |suite: Suite| {
-        let names = suite.rows().filter_map(|program| match (program.lane, program.part_in_ci) {
-            (None, _) => Some(program.name.to_owned()),
-            (Some(_), []) => None,
-            (Some(_), _) => Some(format!("the rest of {}", program.name)),
-        });
-        let names = names.collect::<Vec<_>>().join(", ");
-        (!names.is_empty()).then(|| format!("  cargo x {:8} {names}", suite.command()))
-    };
-    [Test, Outside, Compat, Upgrade, Faults, Memory, Sim].into_iter().filter_map(line).collect()
+impl Program {
+    const fn in_lane(self, lane: Lane) -> Self {
+        Self { lane: Some(lane), ..self }
+    }
+
+    const fn in_share(self, share: u32) -> Self {
+        Self { share: Some(share), ..self }
+    }
+
+    const fn only(self, part_in_ci: &'static [&'static str]) -> Self {
+        Self { part_in_ci, ..self }
+    }
 }
 
 impl Suite {
+    pub(crate) const ALL: [Self; 7] = [Test, Outside, Compat, Upgrade, Faults, Memory, Sim];
+
     /// Names of its programs.
     pub(crate) fn programs(self) -> Vec<&'static str> {
-        self.rows().map(|program| program.name).collect()
+        PROGRAMS.iter().filter(|program| program.suite == self).map(|program| program.name).collect()
     }
 
-    fn rows(self) -> impl Iterator<Item = &'static Program> {
-        PROGRAMS.iter().filter(move |program| program.suite == self)
-    }
-
-    fn command(self) -> &'static str {
+    pub(crate) fn command(self) -> &'static str {
         match self {
             Test => "test",
             Outside => "outside",
@@ -127,17 +186,11 @@ impl Suite {
     }
 }
 
-impl Lane {
-    pub(crate) fn programs(self) -> impl Iterator<Item = &'static Program> {
-        PROGRAMS.iter().filter(move |program| program.lane == Some(self))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeSet, fs, path::Path};
 
-    use super::{PROGRAMS, left_out};
+    use super::PROGRAMS;
 
     /// Texts of the manifests in a folder and below it.
     fn manifests(folder: &Path) -> Vec<String> {
@@ -157,10 +210,12 @@ mod tests {
         assert_eq!(PROGRAMS.iter().map(|program| program.name).collect::<BTreeSet<_>>(), staged);
     }
 
+    /// Otherwise a renamed folder would silently lose its program in `cargo x changed`.
     #[test]
-    fn what_ci_leaves_out_is_named() {
-        let text = left_out().join("\n");
-        assert!(text.contains("programs, packages") && text.contains("the rest of sim_repeats"), "{text}");
-        assert!(!text.contains("browser"), "{text}");
+    fn each_subject_exists() {
+        let files = crate::Workspace::find().unwrap().files().unwrap();
+        for subject in PROGRAMS.iter().flat_map(|program| program.subjects) {
+            assert!(files.iter().any(|file| file.starts_with(subject)), "no path begins with {subject}");
+        }
     }
 }

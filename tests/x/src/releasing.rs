@@ -12,7 +12,7 @@ Builds the packages, the Helm chart, the SBOM and their checksums in target/dist
   --binary FILE  use this static, stripped binary instead of building one";
 
 /// Builds a release, and prints the path of its directory.
-pub(crate) fn run(Workspace { root, target }: &Workspace, arguments: &[String]) -> ExitCode {
+pub(crate) fn run(Workspace { root, target, .. }: &Workspace, arguments: &[String]) -> ExitCode {
     let prebuilt = match arguments {
         [] => None,
         [option, file] if option == "--binary" => Some(Path::new(file)),

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::tally::Tally;
+use crate::{cpu, tally::Tally};
 
 /// One step of a command: a program to run, and the expected result.
 pub(crate) struct Stage {
@@ -130,8 +130,15 @@ fn on_threads(parts: Vec<Plan>, run: impl Fn(Plan) -> Vec<StageResult> + Sync) -
 /// Result of a stage.
 struct StageResult {
     name: String,
-    tally: Tally,
     took: Duration,
+    outcome: Outcome,
+}
+
+/// Result of a stage's program.
+#[derive(Default)]
+struct Outcome {
+    tally: Tally,
+    cpu_time: Option<Duration>,
     trouble: Option<String>,
 }
 
@@ -142,16 +149,20 @@ pub(crate) fn all(plan: Plan) -> Tally {
     let start = Instant::now();
     let ended = plan.run(true);
     let mut total = Tally::default();
-    println!("\n{:44} {:>8} {:>8} {:>9}", "stage", "passed", "failed", "seconds");
-    for stage in &ended {
-        let Tally { passed, failed } = stage.tally;
-        println!("{:44} {passed:>8} {failed:>8} {:>9.1}", stage.name, stage.took.as_secs_f64());
-        if let Some(trouble) = &stage.trouble {
+    let times = |took: Duration, cpu_time: Option<Duration>| {
+        let cpu_time = cpu_time.map_or("-".to_owned(), |time| format!("{:.1}", time.as_secs_f64()));
+        format!("{:>9.1} {cpu_time:>12}", took.as_secs_f64())
+    };
+    println!("\n{:44} {:>8} {:>8} {:>9} {:>12}", "stage", "passed", "failed", "seconds", "CPU seconds");
+    for StageResult { name, took, outcome } in ended {
+        let Tally { passed, failed } = outcome.tally;
+        println!("{name:44} {passed:>8} {failed:>8} {}", times(took, outcome.cpu_time));
+        if let Some(trouble) = &outcome.trouble {
             println!("    {trouble}");
         }
-        total += stage.tally;
+        total += outcome.tally;
     }
-    println!("{:44} {:>27.1}\n", "whole run", start.elapsed().as_secs_f64());
+    println!("{:62} {}\n", "whole run", times(start.elapsed(), cpu::own_time()));
     total
 }
 
@@ -160,19 +171,17 @@ fn one(stage: Stage, prefix: &str) -> StageResult {
     println!("\n=== {}", stage.name);
     let start = Instant::now();
     let result = (stage.prepare)().and_then(|program| watch(program, stage.counts_tests, prefix));
-    let (mut tally, trouble) = match result {
-        Ok(counted) => counted,
-        Err(missing) => (Tally::default(), Some(missing)),
-    };
-    if let Some(trouble) = &trouble {
+    let mut outcome =
+        result.unwrap_or_else(|missing| Outcome { trouble: Some(missing), ..Outcome::default() });
+    if let Some(trouble) = &outcome.trouble {
         eprintln!("cargo x: {}: {trouble}", stage.name);
-        tally.failed = tally.failed.max(1);
+        outcome.tally.failed = outcome.tally.failed.max(1);
     }
-    StageResult { name: stage.name, tally, took: start.elapsed(), trouble }
+    StageResult { name: stage.name, took: start.elapsed(), outcome }
 }
 
 /// Prints the program's output line by line, and counts the tests in the closing lines of test runners.
-fn watch(mut program: Command, counts_tests: bool, prefix: &str) -> Result<(Tally, Option<String>), String> {
+fn watch(mut program: Command, counts_tests: bool, prefix: &str) -> Result<Outcome, String> {
     let named = program.get_program().to_string_lossy().into_owned();
     program.stdin(Stdio::null()).stdout(Stdio::piped());
     if !prefix.is_empty() {
@@ -191,6 +200,7 @@ fn watch(mut program: Command, counts_tests: bool, prefix: &str) -> Result<(Tall
         })
     });
     passed_on.map_err(|error| format!("{named}: its output broke off: {error}"))?;
+    let cpu_time = cpu::time_at_end(&child);
     let status = child.wait().map_err(|error| format!("{named}: {error}"))?;
     let trouble = if !status.success() {
         Some(format!("{named} ended with {status}"))
@@ -199,7 +209,7 @@ fn watch(mut program: Command, counts_tests: bool, prefix: &str) -> Result<(Tall
     } else {
         None
     };
-    Ok((tally, trouble))
+    Ok(Outcome { tally, cpu_time, trouble })
 }
 
 /// Prints each line after `prefix`, and passes it to `see`.

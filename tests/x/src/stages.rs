@@ -1,54 +1,19 @@
 //! Stages of each command of `cargo x`, with one function for each, in the order of the table in `main.rs`.
 
-use std::{
-    ffi::OsStr,
-    path::{Path, PathBuf},
-    process::Command,
+use std::{ffi::OsStr, num::NonZero, process::Command, thread};
+
+use spine_x::cargo::cargo;
+
+use crate::{
+    debian, install, jepsen,
+    programs::Suite,
+    run::Stage,
+    workspace::{Profile, Workspace},
 };
-
-use spine_x::{cache, cargo::cargo};
-
-use crate::{debian, install, jepsen, programs::Suite, run::Stage, workspace::Workspace};
-
-/// Formatting, lints and documentation, each with warnings as errors.
-///
-/// Warnings are no errors in other builds, so that unfinished work compiles.
-pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
-    let clippy = |targets: &[&str]| {
-        let mut clippy = in_root(workspace, ["clippy", "--workspace", "--keep-going"]);
-        clippy.args(targets).args(["--", "-D", "warnings"]);
-        clippy
-    };
-    // A build of the workspace has all features of the client.
-    let mut fewest = in_root(workspace, ["clippy", "-p", "spine-client", "-p", "spine-proto"]);
-    fewest.args(["--no-default-features", "--", "-D", "warnings"]);
-    let mut doc = in_root(workspace, ["doc", "--workspace", "--no-deps"]);
-    doc.env("RUSTDOCFLAGS", "-D warnings");
-    vec![
-        Stage::tool("fmt", in_root(workspace, ["fmt", "--all", "--check"])),
-        Stage::tool("clippy", clippy(&["--all-targets"])),
-        // `--all-targets` omits targets with `test = false`, also beside `--test`.
-        Stage::tool("clippy of the other test programs", clippy(&["--test", "*"])),
-        Stage::tool("clippy of the client's fewest features", fewest),
-        Stage::tool("doc", doc),
-    ]
-}
-
-/// Licences, sources and bans of third-party crates. Advisories are left out: they need a database from the
-/// internet.
-pub(crate) fn dependencies(workspace: &Workspace) -> Stage {
-    let root = workspace.root.clone();
-    Stage::prepared("cargo deny", move || {
-        let program = cache::conda_program("cargo-deny", "0.19.0").map_err(|error| error.to_string())?;
-        let mut deny = Command::new(program);
-        deny.args(["--locked", "check", "licenses", "sources", "bans"]).current_dir(root);
-        Ok(deny)
-    })
-}
 
 /// Every Rust test that needs no privilege.
 pub(crate) fn test(workspace: &Workspace) -> Vec<Stage> {
-    let mut stages = vec![tests(workspace)];
+    let mut stages = vec![tests(workspace, &["--workspace"])];
     stages.extend(staged(workspace, &Suite::Test.programs()));
     stages
 }
@@ -60,39 +25,46 @@ pub(crate) fn outside(workspace: &Workspace) -> Vec<Stage> {
     stages
 }
 
-pub(crate) fn tests(workspace: &Workspace) -> Stage {
-    let test = in_root(workspace, ["test", "--workspace", "--no-fail-fast"]);
+/// `cargo test` for the packages that these arguments select.
+pub(crate) fn tests(workspace: &Workspace, packages: &[impl AsRef<OsStr>]) -> Stage {
+    let mut test = in_root(workspace, ["test", "--no-fail-fast"]);
+    // Many tests wait for timeouts and elections, so two run on each processor.
+    let threads = 2 * thread::available_parallelism().map_or(1, NonZero::get);
+    test.args(packages).env("RUST_TEST_THREADS", threads.to_string());
     Stage::tests("cargo test", test)
 }
 
-/// Tests of the Python client, including its wheel, and a check of its types, in an environment in the target
-/// directory.
+/// Tests of the Python client, including its wheel: against a registry that they simulate, and against servers.
 pub(crate) fn python(workspace: &Workspace) -> Vec<Stage> {
+    vec![pytest(workspace, "tests"), programs(workspace), pytest(workspace, "tests/live")]
+}
+
+/// Tests in a folder of the Python client.
+pub(crate) fn pytest(workspace: &Workspace, folder: &'static str) -> Stage {
+    let workspace = workspace.clone();
+    Stage::prepared_tests(format!("client/python/{folder}"), move || {
+        let mut pytest = python_module(&workspace, "pytest")?;
+        pytest.args(["-q", folder]).env("SPINE_BIN", workspace.binary("spine"));
+        Ok(pytest)
+    })
+}
+
+/// Command that runs a module in the folder of the Python client. Its environment is in the target directory.
+pub(crate) fn python_module(workspace: &Workspace, module: &str) -> Result<Command, String> {
     let package = workspace.root.join("client/python");
-    let environment = workspace.target.join("x/python");
-    let run = move |arguments: &[&str]| {
-        let mut python = Command::new(install::python_package(&environment, &package)?);
-        // No bytecode beside the sources, so that the checkout doesn't change.
-        python.arg("-B").args(arguments).current_dir(&package);
-        Ok(python)
-    };
-    let types = workspace.target.join("x/mypy");
-    vec![
-        Stage::prepared_tests("client/python", {
-            let run = run.clone();
-            move || run(&["-m", "pytest", "-q"])
-        }),
-        Stage::prepared("client/python, types", move || {
-            let mut mypy = run(&["-m", "mypy"])?;
-            mypy.arg("--cache-dir").arg(types);
-            Ok(mypy)
-        }),
-    ]
+    let mut python = Command::new(install::python_package(&workspace.target.join("x/python"), &package)?);
+    // No bytecode beside the sources, so that the checkout doesn't change.
+    python.args(["-B", "-m", module]).current_dir(package);
+    Ok(python)
 }
 
 /// Builds the programs that the stages below run: `spine`, and the harness in `jepsen/`.
 fn programs(workspace: &Workspace) -> Stage {
-    Stage::tool("build", in_root(workspace, ["build", "--workspace", "--bins"]))
+    Stage::tool("build", build_programs(workspace))
+}
+
+pub(crate) fn build_programs(workspace: &Workspace) -> Command {
+    in_root(workspace, ["build", "--workspace", "--bins", "--profile", workspace.profile.name()])
 }
 
 /// Installs the system packages that the stages below need.
@@ -116,21 +88,22 @@ pub(crate) fn upgrade(workspace: &Workspace) -> Vec<Stage> {
     stages
 }
 
-/// Kills, partitions and power cuts. They mount loop devices and cut their power, which needs root.
+/// Kills, partitions and power cuts of optimized servers. They mount loop devices, which needs root.
 pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
+    let workspace = &workspace.with_profile(Profile::Optimized);
     let mut breakdowns = stage_tests(workspace, &Suite::Faults.programs());
     breakdowns.env("SPINE_ROUNDS", "5");
-    let mut stages = vec![programs(workspace), Stage::tests("faults", breakdowns)];
+    let mut stages = vec![system(), programs(workspace), Stage::tests("faults", breakdowns)];
     stages.extend(jepsen::faults(workspace));
     stages
 }
 
-/// Full servers under a watchdog of their memory. The test builds the release binary, unless `SPINE_BIN` names
+/// Full servers under a watchdog of their memory. The test builds an optimized binary, unless `SPINE_BIN` names
 /// another.
 pub(crate) fn memory(workspace: &Workspace) -> Stage {
-    let mut run = in_root(workspace, ["test", "--release", "--workspace"]);
+    let mut run = in_root(workspace, ["test", "--workspace", "--profile", Profile::Optimized.name()]);
     run.args(Suite::Memory.programs().iter().flat_map(|test| ["--test", test]));
-    run.args(["--", "--nocapture", "--skip", "short_case"]);
+    run.args(["--", "--nocapture", "--test-threads=1"]);
     Stage::tests("memory", run)
 }
 
@@ -159,11 +132,12 @@ pub(crate) fn simulate(workspace: &Workspace, arguments: &[impl AsRef<OsStr>]) -
     Stage::tool("sim", run)
 }
 
-/// Measurements of servers, on the release build.
+/// Measurements of servers.
 pub(crate) fn bench(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
-    let mut run = in_root(workspace, ["run", "--release", "--example", "bench", "--"]);
-    run.args(arguments).env("SPINE_BIN", workspace.target.join("release/spine"));
-    let mut build = in_root(workspace, ["build", "--release", "--bin", "spine"]);
+    let profile = workspace.profile.name();
+    let mut run = in_root(workspace, ["run", "--profile", profile, "--example", "bench", "--"]);
+    run.args(arguments).env("SPINE_BIN", workspace.binary("spine"));
+    let mut build = in_root(workspace, ["build", "--profile", profile, "--bin", "spine"]);
     vec![Stage::prepared("bench", move || {
         install::must(&mut build)?;
         Ok(run)
@@ -175,7 +149,7 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
     let smoke = |name: &str, arguments: &[&str]| {
         let mut run = in_root(workspace, ["run", "--example", "bench", "--"]);
         run.args(arguments).arg("--smoke");
-        run.env("SPINE_BIN", binary(&workspace.target));
+        run.env("SPINE_BIN", workspace.binary("spine"));
         Stage::tool(name, run)
     };
     vec![
@@ -193,11 +167,11 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
     ]
 }
 
-/// Builds every test program, and the programs and examples that tests run.
-pub(crate) fn build_all(workspace: &Workspace) -> Stage {
-    let mut build = in_root(workspace, ["build", "--workspace", "--bins"]);
-    // `--tests` omits targets with `test = false`.
-    build.args(["--test", "*", "--example", "sim", "--example", "secure_node"]);
+/// Builds these test programs, and the programs and examples that tests run.
+pub(crate) fn build_tests<'a>(workspace: &Workspace, tests: impl Iterator<Item = &'a str>) -> Stage {
+    let mut build = build_programs(workspace);
+    build.args(tests.flat_map(|test| ["--test", test]));
+    build.args(["--example", "sim", "--example", "secure_node"]);
     build.args(["--example", "front", "--example", "back"]);
     Stage::tool("build", build)
 }
@@ -225,12 +199,8 @@ pub(crate) fn part_of(workspace: &Workspace, test: &str, selection: &[&str]) -> 
 fn stage_tests(workspace: &Workspace, tests: &[&str]) -> Command {
     let mut run = in_root(workspace, ["test", "--workspace", "--no-fail-fast"]);
     run.args(tests.iter().flat_map(|test| ["--test", test]));
-    run.env("SPINE_BIN", binary(&workspace.target));
+    run.env("SPINE_BIN", workspace.binary("spine"));
     run
-}
-
-fn binary(target: &Path) -> PathBuf {
-    target.join("debug/spine")
 }
 
 pub(crate) fn in_root<const N: usize>(workspace: &Workspace, arguments: [&str; N]) -> Command {

@@ -1,0 +1,122 @@
+//! Choice of the test programs for one run: by the commit for CI, and by the changed files while working.
+
+use crate::programs::{PROGRAMS, Program, SHARES, Suite};
+
+/// Rule that chooses among the programs that have a place in CI.
+pub(crate) enum Selection {
+    /// Those that always run, and one share of those that take turns.
+    Share(u32),
+    /// Those that test one of these changed files.
+    Changed(Vec<String>),
+}
+
+impl Selection {
+    /// Selection of CI. A repeated run of a commit has the same one, so no failure goes away by a retry.
+    pub(crate) fn of_commit(id: &str) -> Result<Self, String> {
+        let number = id.get(..7).and_then(|digits| u32::from_str_radix(digits, 16).ok());
+        Ok(Self::Share(number.ok_or_else(|| format!("{id} is no commit id"))? % SHARES + 1))
+    }
+
+    /// Selected programs, in the order in which they run.
+    pub(crate) fn programs(&self) -> impl Iterator<Item = &'static Program> {
+        PROGRAMS.iter().filter(|program| self.runs(program))
+    }
+
+    /// True if this run checks a path that begins with one of these.
+    pub(crate) fn covers(&self, subjects: &[&str]) -> bool {
+        match self {
+            Self::Share(_) => true,
+            Self::Changed(files) => {
+                files.iter().any(|file| subjects.iter().any(|subject| file.starts_with(subject)))
+            }
+        }
+    }
+
+    /// Text that names the programs of the share, and what this run leaves to other commands.
+    pub(crate) fn report(&self) -> String {
+        let mut lines = vec![match self {
+            Self::Share(share) => {
+                let names =
+                    self.programs().filter(|program| program.share.is_some()).map(|program| program.name);
+                format!(
+                    "Of the programs that take turns, this run has share {share} of {SHARES}: {}.\n\
+                     `cargo x ci --all` adds more faults and seeds, the bounds on time and memory, and these:",
+                    names.collect::<Vec<_>>().join(", ")
+                )
+            }
+            Self::Changed(_) => {
+                "`.ci/run` checks more, and decides whether the change is accepted.".to_owned()
+            }
+        }];
+        let left_out: Vec<_> = Suite::ALL.into_iter().filter_map(|suite| self.left_out(suite)).collect();
+        if matches!(self, Self::Changed(_)) && !left_out.is_empty() {
+            lines.push("These also test the changed files, and run only by hand:".to_owned());
+        }
+        lines.extend(left_out);
+        lines.join("\n")
+    }
+
+    fn left_out(&self, suite: Suite) -> Option<String> {
+        let concerned = PROGRAMS.iter().filter(|program| program.suite == suite && self.concerns(program));
+        let names = concerned.filter_map(|program| match (self.runs(program), program.part_in_ci) {
+            (false, _) => Some(program.name.to_owned()),
+            (true, []) => None,
+            (true, _) => Some(format!("the rest of {}", program.name)),
+        });
+        let names = names.collect::<Vec<_>>().join(", ");
+        (!names.is_empty()).then(|| format!("  cargo x {:8} {names}", suite.command()))
+    }
+
+    fn runs(&self, program: &Program) -> bool {
+        let is_selected = match self {
+            Self::Share(share) => program.share.is_none_or(|own| own == *share),
+            Self::Changed(_) => self.concerns(program),
+        };
+        is_selected && program.lane.is_some()
+    }
+
+    fn concerns(&self, program: &Program) -> bool {
+        // All programs use the files directly in `tests/src`. Its folders are programs of their own.
+        let is_helper =
+            |file: &String| file.strip_prefix("tests/src/").is_some_and(|rest| !rest.contains('/'));
+        matches!(self, Self::Changed(files) if files.iter().any(is_helper))
+            || self.covers(&["Cargo.", "tests/testbed/src"])
+            || self.covers(program.subjects)
+            || self.covers(&[&format!("tests/tests/{}", program.name)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(selection: &Selection) -> Vec<&str> {
+        selection.programs().map(|program| program.name).collect()
+    }
+
+    #[test]
+    fn each_program_with_a_lane_runs_for_some_commit_and_is_named_for_the_others() {
+        let commits = (0..SHARES).map(|number| Selection::of_commit(&format!("{number:07x}")).unwrap());
+        let commits: Vec<_> = commits.collect();
+        for program in PROGRAMS {
+            let runs = |commit| names(commit).contains(&program.name);
+            assert_eq!(commits.iter().any(runs), program.lane.is_some(), "{}", program.name);
+            for commit in &commits {
+                let left_out = commit.left_out(program.suite).unwrap_or_default();
+                let is_named =
+                    left_out.split_whitespace().skip(3).any(|word| word.trim_matches(',') == program.name);
+                assert_eq!(is_named, !runs(commit) || !program.part_in_ci.is_empty(), "{}", program.name);
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_selects_the_programs_that_test_it() {
+        let changed = |file: &str| Selection::Changed(vec![file.to_owned()]);
+        assert_eq!(names(&changed("node/agent/src/lib.rs")), ["host_agent"]);
+        assert_eq!(names(&changed("tests/tests/envoy/main.rs")), ["envoy"]);
+        let chart = changed("deploy/helm/spine/Chart.yaml");
+        assert!(names(&chart).is_empty());
+        assert!(chart.report().ends_with("by hand:\n  cargo x compat   packages"), "{}", chart.report());
+    }
+}
