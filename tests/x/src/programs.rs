@@ -86,6 +86,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program("demo", Compat, &["deploy/demo", "client/python/src"]).in_lane(Clients3).only(&["a_kiosk_goes"]),
     program("etcd_compat", Compat, &[ETCD, "node/etcd-proto/", "tests/compat/etcd"])
         .in_lane(Alone)
+        .in_share(1)
         .only(&["--skip", "crate_etcd_client"]),
     program("kubernetes", Compat, &[ETCD, "node/kubernetes/", "deploy/kubernetes", "docs/kubernetes.md"]),
     program(
@@ -99,22 +100,25 @@ pub(crate) const PROGRAMS: &[Program] = &[
         Compat,
         &["node/dialects/xds/", "node/cli/src/connect", "node/cli/src/rollout", "tests/compat/envoy"],
     )
-    .in_lane(Clients2),
+    .in_lane(Clients2)
+    .in_share(2),
     program("guide", Compat, &["node/cli/src", "docs/", "README.md"]).in_lane(Clients3),
-    program("mirror", Compat, &["node/mirror/src", "node/cli/src/mirror"]).in_lane(Clients3),
+    program("mirror", Compat, &["node/mirror/src", "node/cli/src/mirror"]).in_lane(Clients3).in_share(3),
     program(
         "monitoring",
         Compat,
         &["node/server/src/telemetry", "deploy/grafana", "deploy/prometheus", "docs/monitoring.md"],
     )
-    .in_lane(Clients3),
+    .in_lane(Clients3)
+    .in_share(1),
     program("dns", Compat, &["node/dialects/dns/src", "node/server/src/server/dns"]).in_lane(Clients3),
-    program("stubs", Compat, &["proto/", "docs/grpc.md", "tests/compat/stubs"]).in_lane(Clients3),
-    program("backups", Compat, &["node/server/src/backup"]).in_lane(Clients1),
+    program("stubs", Compat, &["proto/", "docs/grpc.md", "tests/compat/stubs"]).in_lane(Clients3).in_share(2),
+    program("backups", Compat, &["node/server/src/backup"]).in_lane(Clients1).in_share(2),
     program("programs", Compat, &[CONSUL, ETCD]),
     program("packages", Compat, &["deploy/", "tests/x/src/package"]),
     program("browser", Compat, &["node/dialects/ui/src", "node/registry/src/login", "tests/compat/browser"])
-        .in_lane(Alone),
+        .in_lane(Alone)
+        .in_share(3),
     program("upgrade", Upgrade, &["node/core/src", "node/replica/src", "node/storage/src", "tests/upgrade/"])
         .in_lane(Clients2)
         .only(&["--skip", "older_releases"]),
