@@ -29,11 +29,10 @@ pub(super) fn bind(
     let row = governance.auth_methods().get(method);
     let row = row.ok_or_else(|| IdentityError::NoMethod(method.clone()))?;
     let rules = governance.binding_rules().iter().map(|(_, row)| &row.content);
-    let rules: Vec<_> = rules.filter(|rule| rule.method == *method).collect();
     let kind = row.content.kind;
     let mut links = PolicyLinks::default();
     let mut roles = Vec::new();
-    for rule in rules.iter().filter(|rule| selects(rule, identity, kind, notation)) {
+    for rule in rules.filter(|rule| rule.method == *method && selects(rule, identity, kind, notation)) {
         let Some(name) = name(rule, &identity.variables)? else {
             continue;
         };
@@ -64,12 +63,6 @@ pub(super) fn bind(
         }
     }
     if links.is_empty() && roles.is_empty() {
-        if rules.iter().any(|rule| uses_unverified_address(rule, identity)) {
-            return Err(IdentityError::Unacceptable(format!(
-                "its email address isn't verified, and no binding rule of auth method {method:?} gives a right \
-                 without it; verify the address at the provider"
-            )));
-        }
         return Err(IdentityError::NoRight(method.clone()));
     }
     let origin = TokenOrigin {

@@ -76,7 +76,7 @@ async fn a_rule_that_uses_an_unverified_address_gives_nothing() {
 }
 
 #[tokio::test]
-async fn a_login_that_needs_the_address_says_so_wherever_the_issuer_puts_it() {
+async fn a_login_that_needs_the_address_is_refused_wherever_the_issuer_puts_it() {
     for (claim, further) in [
         ("/email", json!({ "email": "boss", "email_verified": false })),
         ("userEmail", json!({ "userEmail": "boss", "email_verified": false })),
@@ -86,6 +86,6 @@ async fn a_login_that_needs_the_address_says_so_wherever_the_issuer_puts_it() {
     ] {
         let registered = Registered::with_address(claim, &[rule("oss in value.mail", "boss")]).await;
         let error = registered.log_in_with(&further).await.unwrap_err();
-        assert!(error.starts_with("403") && error.contains("address isn't verified"), "{claim}: {error}");
+        assert!(error.starts_with("403") && error.contains("no binding rule"), "{claim}: {error}");
     }
 }
