@@ -14,6 +14,9 @@ use crate::{
     limits::JWT_BYTES_MAX,
 };
 
+/// Endings of the names that issuers give to a claim with email addresses, in lower case.
+const ADDRESS_ENDINGS: [&str; 4] = ["mail", "mails", "mail_address", "mailaddress"];
+
 pub(super) type Claims = Map<String, Value>;
 
 /// Parts of a JWT. Nothing is verified yet.
@@ -228,7 +231,9 @@ pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
 /// otherwise the standard one. Some send the flag as a text. Without a flag the address counts: many issuers
 /// have only verified addresses, and send none.
 pub(super) fn is_unverified_address(claims: &Value, name: &str) -> bool {
-    let is_address = name.to_ascii_lowercase().ends_with("email") || repeats_address(claims, name);
+    let lowercase = name.to_ascii_lowercase();
+    let is_address =
+        ADDRESS_ENDINGS.iter().any(|ending| lowercase.ends_with(ending)) || repeats_address(claims, name);
     let flag = || claim(claims, &format!("{name}_verified")).or_else(|| claim(claims, "email_verified"));
     is_address && flag().is_some_and(denies_verification)
 }

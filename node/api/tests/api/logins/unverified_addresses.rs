@@ -80,6 +80,8 @@ async fn a_login_that_needs_the_address_is_refused_wherever_the_issuer_puts_it()
     for (claim, further) in [
         ("/email", json!({ "email": "boss", "email_verified": false })),
         ("userEmail", json!({ "userEmail": "boss", "email_verified": false })),
+        ("mail", json!({ "mail": "boss", "email_verified": false })),
+        ("email_address", json!({ "email_address": "boss", "email_verified": false })),
         ("upn", json!({ "upn": "Boss@x.test", "email": "boss@x.test", "email_verified": false })),
         ("/user/email", json!({ "user": { "email": "boss", "email_verified": false } })),
         ("https://x.test/email", json!({ "https://x.test/email": "boss", "email_verified": false })),
