@@ -211,7 +211,11 @@ class Program:
             elif member.kind == "function" and not member.inner["has_body"]:
                 members.append(f"{syntax.declaration(member)} {{ loop {{}} }}")
         parameters, _ = syntax.generics([item.inner["generics"]], [f"Own: {trait}"])
-        supertraits = syntax.bounds(item.inner["bounds"])
+        try:
+            supertraits = syntax.bounds(item.inner["bounds"])
+        except Private:
+            # The trait is sealed, so no user implements it.
+            return
         self.add(f"struct @<Own>(Own); impl{parameters} {trait} for @<Own> where Self: {supertraits} {{ {' '.join(members)} }}")
 
 

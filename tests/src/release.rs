@@ -44,6 +44,11 @@ pub fn previous() -> Release {
     all().pop().expect("the list of releases isn't empty")
 }
 
+/// Release with this version.
+pub fn named(version: &str) -> Release {
+    all().into_iter().find(|release| release.version == version).expect("the list of releases has it")
+}
+
 impl Release {
     /// Path of its binary, which is built unless that was done before.
     ///

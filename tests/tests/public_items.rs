@@ -17,6 +17,11 @@ mod of_0_5_0 {
     include!("../public_items/0.5.0.rs.in");
 }
 
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "generated, and never run")]
+mod of_0_6_0 {
+    include!("../public_items/0.6.0.rs.in");
+}
+
 #[test]
 fn each_release_since_0_4_0_has_its_program() {
     let own = include_str!("public_items.rs");

@@ -45,7 +45,7 @@ def present(name: str) -> str:
 NAMES = released.names()
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
 def test_names_and_signatures_stay(release: str) -> None:
     rows = [line.split(" ", 1) for line in (Path(released.__file__).parent / f"{release}.txt").read_text().splitlines()]
     assert len(rows) > 300

@@ -14,7 +14,7 @@ use spine_tests::{
 use crate::repository;
 
 fn release() -> Release {
-    release::all().into_iter().find(|release| release.version == "0.4.0").unwrap()
+    release::named("0.4.0")
 }
 
 /// Its binary. The first call builds it, which needs the network.

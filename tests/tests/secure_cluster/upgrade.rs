@@ -2,10 +2,11 @@
 //! identities, the agent's store, the operator's context, invitations, backups and the recovery file. Until the
 //! upgrade is final, the previous release reads what this one writes.
 
-use std::path::Path;
-
 use spine_core::RULES_KNOWN;
-use spine_tests::{namespace, release};
+use spine_tests::{
+    namespace,
+    release::{self, Release},
+};
 
 use crate::{
     setup::PATIENT,
@@ -14,71 +15,34 @@ use crate::{
 
 #[test]
 fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
+    let release = release::previous();
     // A first call builds it, for which cargo needs the network.
-    let old = release::previous().binary();
+    release.binary();
     namespace::sealed("upgrade::a_cluster_of_the_previous_release_is_upgraded_and_restored", || {
-        let mut site = Site::new();
-        for machine in SERVERS.into_iter().chain([HOST, LAPTOP]) {
-            downgrade(&mut site, machine, &old);
-        }
-        site.set_up("all", "");
-        let grant = site.grant("--write service:checkout --write key:app/ --read node:web7");
-        site.must(LAPTOP, "spine kv put app/color blue");
-        site.must("n1", "spine snapshot save old.snapshot");
-        let (host, operator) = (site.invite(LAPTOP, "host", ""), site.invite(LAPTOP, "operator", ""));
-        site.start_agent(&format!("--join {host}"));
-        let register = format!("localhost:8500/v1/agent/service/register?token={grant}");
-        site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout"}}'"#));
-        let must_serve = |site: &mut Site| {
-            site.until_printed(LAPTOP, "spine service list checkout", "passing");
-            site.until_printed(LAPTOP, "spine kv get app/color", "blue");
-            site.until_printed(HOST, &format!("spine kv get app/color --token {grant}"), "blue");
-            assert_eq!(site.run(HOST, "curl -f localhost:8500/v1/kv/app/color").1, 22, "reads need a right");
-        };
+        let (mut site, grant) = upgrade_and_lose_the_servers(&release);
+        let options = format!("--recovery-file spine-recovery.txt --admit-later-hosts {PATIENT}");
+        site.start("n1", &format!("spine restore old.snapshot {options}"));
+        site.until_logged("n1", "· ready");
+        site.add_servers("");
+        must_serve(&mut site, &grant);
+        site.assert_no_plain_text();
+    });
+}
 
-        let restart_all = |site: &mut Site, switch: &dyn Fn(&mut Site, &str)| {
-            for server in SERVERS {
-                site.stop(server);
-                switch(site, server);
-                site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
-                site.until_logged(server, "· ready");
-                must_serve(site);
-            }
-            site.stop(HOST);
-            switch(site, HOST);
-            site.start_agent("");
-            switch(site, LAPTOP);
-            must_serve(site);
-        };
-        let must_have_stored = |site: &mut Site| {
-            let ask = |list| format!("curl -f localhost:8500/v1/agent/{list}?token={grant}");
-            site.says(0, HOST, &ask("services"), r#""ID":"later""#);
-            site.says(0, HOST, &ask("checks"), "_service_maintenance:later");
-        };
-
-        restart_all(&mut site, &upgrade);
-        site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout", "ID": "later"}}'"#));
-        let drain = format!("localhost:8500/v1/agent/service/maintenance/later?enable=true&token={grant}");
-        site.must(HOST, &format!("curl -f -X PUT '{drain}'"));
-        restart_all(&mut site, &|site, machine| downgrade(site, machine, &old));
-        must_have_stored(&mut site);
-        restart_all(&mut site, &upgrade);
-        must_have_stored(&mut site);
-        site.until_printed(LAPTOP, "spine upgrade finalize", &format!("rules {RULES_KNOWN} are in force"));
-        must_serve(&mut site);
-        site.must(HOST, &format!("spine context add second {operator} --name bob"));
-        site.must(HOST, "spine members --context second && rm -r ~/.config/spine");
-
-        // The backup is older than the host, so only the agent's store has its service.
-        for server in SERVERS {
-            site.stop(server);
-            site.must(server, "rm -r /var/lib/spine");
-        }
+/// Release 0.5.0 has another kind of recovery file. CI leaves this out, because each release takes minutes to
+/// build.
+#[test]
+fn recovery_files_of_older_releases_restore_and_are_replaced() {
+    let release = release::named("0.5.0");
+    // A first call builds it, for which cargo needs the network.
+    release.binary();
+    namespace::sealed("upgrade::recovery_files_of_older_releases_restore_and_are_replaced", || {
+        let (mut site, grant) = upgrade_and_lose_the_servers(&release);
         site.must("n1", "spine snapshot restore old.snapshot --data-dir /var/lib/spine");
         site.must("n1", "mv spine-recovery.txt kept");
         site.found("n1", "--founding-secret-file kept");
         site.add_servers("");
-        must_serve(&mut site);
+        must_serve(&mut site, &grant);
 
         // One step gives the cluster a file that restores all of its backups.
         site.until_printed("n1", "spine upgrade finalize", "are in force");
@@ -88,9 +52,73 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
         for (backup, file) in [("old", "kept"), ("old", "new"), ("new", "new")] {
             site.must("n1", &format!("spine restore {backup}.snapshot --recovery-file {file} --check"));
         }
-        must_serve(&mut site);
+        must_serve(&mut site, &grant);
         site.assert_no_plain_text();
     });
+}
+
+/// Sets a cluster up with a release, upgrades it, takes it back and upgrades it for good. Then the servers lose
+/// their data. Returns the machines, and the grant of the host's service.
+fn upgrade_and_lose_the_servers(release: &Release) -> (Site, String) {
+    let mut site = Site::new();
+    for machine in SERVERS.into_iter().chain([HOST, LAPTOP]) {
+        downgrade(&mut site, machine, release);
+    }
+    site.set_up("all", "");
+    let grant = site.grant("--write service:checkout --write key:app/ --read node:web7");
+    site.must(LAPTOP, "spine kv put app/color blue");
+    site.must("n1", "spine snapshot save old.snapshot");
+    let (host, operator) = (site.invite(LAPTOP, "host", ""), site.invite(LAPTOP, "operator", ""));
+    site.start_agent(&format!("--join {host}"));
+    let register = format!("localhost:8500/v1/agent/service/register?token={grant}");
+    site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout"}}'"#));
+
+    let restart_all = |site: &mut Site, switch: &dyn Fn(&mut Site, &str)| {
+        for server in SERVERS {
+            site.stop(server);
+            switch(site, server);
+            site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
+            site.until_logged(server, "· ready");
+            must_serve(site, &grant);
+        }
+        site.stop(HOST);
+        switch(site, HOST);
+        site.start_agent("");
+        switch(site, LAPTOP);
+        must_serve(site, &grant);
+    };
+    let must_have_stored = |site: &mut Site| {
+        let ask = |list| format!("curl -f localhost:8500/v1/agent/{list}?token={grant}");
+        site.says(0, HOST, &ask("services"), r#""ID":"later""#);
+        site.says(0, HOST, &ask("checks"), "_service_maintenance:later");
+    };
+
+    restart_all(&mut site, &upgrade);
+    site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout", "ID": "later"}}'"#));
+    let drain = format!("localhost:8500/v1/agent/service/maintenance/later?enable=true&token={grant}");
+    site.must(HOST, &format!("curl -f -X PUT '{drain}'"));
+    restart_all(&mut site, &|site, machine| downgrade(site, machine, release));
+    must_have_stored(&mut site);
+    restart_all(&mut site, &upgrade);
+    must_have_stored(&mut site);
+    site.until_printed(LAPTOP, "spine upgrade finalize", &format!("rules {RULES_KNOWN} are in force"));
+    must_serve(&mut site, &grant);
+    site.must(HOST, &format!("spine context add second {operator} --name bob"));
+    site.must(HOST, "spine members --context second && rm -r ~/.config/spine");
+
+    // The backup is older than the host, so only the agent's store has its service.
+    for server in SERVERS {
+        site.stop(server);
+        site.must(server, "rm -r /var/lib/spine");
+    }
+    (site, grant)
+}
+
+fn must_serve(site: &mut Site, grant: &str) {
+    site.until_printed(LAPTOP, "spine service list checkout", "passing");
+    site.until_printed(LAPTOP, "spine kv get app/color", "blue");
+    site.until_printed(HOST, &format!("spine kv get app/color --token {grant}"), "blue");
+    assert_eq!(site.run(HOST, "curl -f localhost:8500/v1/kv/app/color").1, 22, "reads need a right");
 }
 
 /// Lets the command `spine` of a machine be this release.
@@ -99,8 +127,9 @@ fn upgrade(site: &mut Site, machine: &str) {
     assert!(version.contains(env!("CARGO_PKG_VERSION")), "{version}");
 }
 
-/// Lets the command `spine` of a machine be the previous release.
-fn downgrade(site: &mut Site, machine: &str, binary: &Path) {
+/// Lets the command `spine` of a machine be an earlier release.
+fn downgrade(site: &mut Site, machine: &str, release: &Release) {
+    let binary = release.binary();
     let version = site.must(machine, &format!("hash -p '{}' spine; spine --version", binary.display()));
-    assert!(version.contains(&release::previous().version), "{version}");
+    assert!(version.contains(&release.version), "{version}");
 }
