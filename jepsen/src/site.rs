@@ -21,8 +21,9 @@ use spine_testbed::{process::Process, wait};
 
 use crate::net::{Host, Matrix, Network, Node};
 
-/// Time limit of each command, and of each wait for a cluster.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+/// Time limit of each command, and of each wait for a cluster. `cargo x` builds the servers like this program,
+/// and only optimized ones are judged by their speed.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(if cfg!(debug_assertions) { 120 } else { 90 });
 /// Place of the run's directory in its mount namespace. The user may be unable to reach the real one.
 const ROOT: &str = "/srv";
 /// Directory to which the servers write backups.

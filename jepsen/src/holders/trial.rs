@@ -110,7 +110,7 @@ impl Timing {
             // A hold begins when the leases of the hosts end, after 30 s.
             HolderFault::CutMany => 55,
             _ if has_slow => 55,
-            // The servers are built like this program. Unoptimized ones show only that a successor comes.
+            // `cargo x` builds this release like this program. Unoptimized, it shows only that a successor comes.
             _ if cfg!(debug_assertions) => 30,
             _ => 25,
         };
