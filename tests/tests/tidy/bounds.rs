@@ -10,18 +10,18 @@ use proc_macro2::TokenTree;
 use crate::source::{Source, each_stream, is_word};
 
 /// Bounds that neither a test nor a script names.
-pub(crate) fn unreached(limits: &Source, sources: &[Source], scripts: &[String]) -> Vec<String> {
+pub(crate) fn unreached(limits: &[Source], sources: &[Source], scripts: &[String]) -> Vec<String> {
     let of_the_server = sources.iter().filter(|source| source.path.starts_with("node/"));
     let named: Vec<String> = of_the_server.flat_map(named_in_tests).collect();
     let is_named = |bound: &str| {
         named.iter().any(|name| name == bound) || scripts.iter().any(|script| comments_name(script, bound))
     };
-    let missing = constants(limits).into_iter().filter(|bound| !is_named(bound));
-    missing
-        .map(|bound| {
+    let bounds = limits.iter().flat_map(|file| constants(file).into_iter().map(|bound| (&file.path, bound)));
+    bounds
+        .filter(|(_, bound)| !is_named(bound))
+        .map(|(path, bound)| {
             format!(
-                "{}: no test names limits::{bound}: write one that goes past it and sees what becomes of that",
-                limits.path
+                "{path}: no test names limits::{bound}: write one that goes past it and sees what becomes of that"
             )
         })
         .collect()
@@ -96,7 +96,7 @@ mod tests {
         ]
         .map(|(path, text)| Source::parse(path, text));
         let script = "# Past C_MAX, and D_MAXIMUM.\nput D_MAX\n".to_owned();
-        let found = unreached(&Source::parse("node/api/src/limits.rs", LIMITS), &sources, &[script]);
+        let found = unreached(&[Source::parse("node/api/src/limits.rs", LIMITS)], &sources, &[script]);
         assert_eq!(
             found,
             [

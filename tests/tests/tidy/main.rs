@@ -143,8 +143,7 @@ fn every_bound_is_reached_by_a_test() {
         ["consul", "dns", "etcd", "native", "xds"].map(|name| format!("node/dialects/{name}/tests/scripts/"));
     let scripts: Vec<String> =
         folders.iter().chain(&of_dialects).flat_map(|folder| tree::scripts(folder)).collect();
-    let sources = Source::all();
-    none(limits().iter().flat_map(|limits| bounds::unreached(limits, &sources, &scripts)));
+    none(bounds::unreached(&limits(), &Source::all(), &scripts));
 }
 
 #[test]
