@@ -2,7 +2,10 @@
 
 use std::{net::SocketAddr, sync::OnceLock, time::Duration};
 
-use reqwest::blocking::{Client, ClientBuilder, Response};
+use reqwest::{
+    Method,
+    blocking::{Client, ClientBuilder, Response},
+};
 use serde_json::Value;
 
 /// Timeout of a request. It is longer than any deadline of a server, so that the test sees the server's
@@ -50,6 +53,16 @@ pub fn put_key(server: SocketAddr, key: &str, value: &str) -> bool {
 /// Response to `POST url` with this body; `None` if there is none.
 pub fn post(url: &str, body: &str) -> Option<Response> {
     client().post(url).body(body.to_owned()).send().ok()
+}
+
+/// Status and body of the response to a request of Consul's API. A `body` of null is none.
+pub fn consul(server: SocketAddr, method: Method, path: &str, token: &str, body: &Value) -> (u16, String) {
+    let mut request = client().request(method, format!("http://{server}/v1/{path}"));
+    if !body.is_null() {
+        request = request.body(body.to_string());
+    }
+    let response = request.header("x-consul-token", token).send().expect("a server that is ready answers");
+    (response.status().as_u16(), response.text().expect("the body is whole"))
 }
 
 /// Value of a server's metric that has no labels.

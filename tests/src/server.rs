@@ -2,9 +2,11 @@
 //! chooses its arguments. [`crate::cluster`] runs the servers of a cluster with the usual arguments.
 
 use std::{
-    fs, io,
+    fs::{self, OpenOptions},
+    io::{self, Write},
     net::SocketAddr,
     ops::{Deref, DerefMut},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     process::{Command, ExitStatus},
     time::Duration,
@@ -25,6 +27,10 @@ const ENDED_WITHIN: Duration = Duration::from_mins(1);
 
 /// Exit code of a command or a server that is refused.
 pub const REFUSED: i32 = 4;
+/// Option with which this release writes its last checkpoint on a busy machine, too, as older ones do.
+pub const PATIENT_STOP: &str = "--stop-within=1m";
+/// Secret of the first management token in tests of upgrades.
+pub const ROOT: &str = "5ec2e700-0000-4000-8000-000000000001";
 
 /// A server of the test bed on free ports, whose methods panic on errors. It dereferences to its settings.
 #[derive(Debug)]
@@ -79,6 +85,12 @@ impl Server {
     pub fn start(&mut self, arguments: &[&str]) {
         let started = self.inner.start(Command::new(&self.binary).args(arguments));
         started.expect("the binary under test starts");
+    }
+
+    /// Starts `spine serve` with these options, and waits until it serves.
+    pub fn serve(&mut self, options: &[&str]) {
+        self.start(&[&["serve"], options].concat());
+        self.await_ready();
     }
 
     /// Starts it as one of the servers that found a cluster.
@@ -200,4 +212,16 @@ pub fn found(servers: &mut [Server; 3], founders: &str) {
     for server in servers {
         server.await_ready();
     }
+}
+
+/// Writes the files of the first management token and of the sealing key. Returns the options that name them.
+///
+/// The archived data of earlier releases was written with these values.
+pub fn key_options(place: &Path) -> [String; 2] {
+    [("initial-management-token-file", ROOT.as_bytes()), ("seal-key", &[7; 32])].map(|(option, content)| {
+        let path = place.join(option);
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+        file.and_then(|mut file| file.write_all(content)).expect("a new file in the test's directory");
+        format!("--{option}={}", path.display())
+    })
 }

@@ -1,6 +1,7 @@
 //! Tests that need neither network nor privilege. They are a single program, because every further one would
 //! be linked again after each change.
 
+mod archives;
 mod client;
 mod client_lock_returns;
 mod client_locks;

@@ -1,6 +1,6 @@
 //! Upgrade of a governed server: its credentials, secrets, config entries, leases and sessions keep working.
 
-use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
+use std::path::Path;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::{Method, blocking::Client as HttpClient};
@@ -10,14 +10,12 @@ use spine_core::RULES_KNOWN;
 use spine_tests::{
     cluster::Cluster,
     release::{self, Release},
+    server::{PATIENT_STOP, ROOT, key_options},
     spine_process,
 };
 use tokio::runtime::Runtime;
 
-use super::{PATIENT_STOP, restart, run, spine};
-
-/// Secret of the first management token.
-const ROOT: &str = "5ec2e700-0000-4000-8000-000000000001";
+use super::{restart, run, spine};
 
 /// A single server in the mode `writes`.
 struct Governed {
@@ -126,15 +124,9 @@ fn lasting_warnings(release: &Release) -> &'static [&'static str] {
 impl Governed {
     fn start(place: &Path, release: &Release) -> Self {
         let binary = &release.binary();
-        let private = |name: &str, content: &[u8]| {
-            let (path, mut options) = (place.join(name), OpenOptions::new());
-            let file = options.write(true).create_new(true).mode(0o600).open(&path);
-            file.unwrap().write_all(content).unwrap();
-            path.to_str().unwrap().to_owned()
-        };
-        let (token, key) = (private("root", ROOT.as_bytes()), private("seal", &[7; 32]));
+        let [token, key] = key_options(place);
         let mut cluster = Cluster::single(place);
-        cluster.serve_etcd(&["--initial-management-token-file", &token, "--seal-key", &key]);
+        cluster.serve_etcd(&[&token, &key]);
         cluster.set_binary(0, binary, &[]);
         cluster.start_all();
         let address = cluster.grpc(0).to_string();
@@ -260,12 +252,7 @@ impl Governed {
 
     /// Status and body of a response of Consul's API.
     fn consul(&self, method: Method, path: &str, token: &str, body: &Value) -> (u16, String) {
-        let mut request = self.http.request(method, format!("http://{}/v1/{path}", self.cluster.http(0)));
-        if !body.is_null() {
-            request = request.body(body.to_string());
-        }
-        let response = request.header("x-consul-token", token).send().unwrap();
-        (response.status().as_u16(), response.text().unwrap())
+        spine_tests::http::consul(self.cluster.http(0), method, path, token, body)
     }
 
     /// JSON of a successful response of Consul's API, or null if it has no body.

@@ -24,7 +24,7 @@ use spine_tests::{
     cluster::{Cluster, SERVERS},
     http,
     release::{self, Release},
-    server::Server,
+    server::{PATIENT_STOP, Server},
     spine_process, wait,
     writers::{Load, Spread},
 };
@@ -286,9 +286,6 @@ fn an_older_release_does_not_come_back(cluster: &mut Cluster, at: usize, old: &P
     cluster.await_ready(at);
 }
 
-/// Option with which this release writes its last checkpoint on a busy machine, too, as older ones do.
-const PATIENT_STOP: &str = "--stop-within=1m";
-
 /// A server whose next log entry is purged installs a snapshot, whichever releases it and the leader run.
 #[test]
 fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
@@ -400,13 +397,13 @@ fn must_read_data_of(release: &Release) {
     let place = tempfile::tempdir().unwrap();
     let mut server = Server::new(place.path(), "n1");
     server.set_binary(&release.binary());
-    serve(&mut server, &[]);
+    server.serve(&[]);
     fill(server.http);
     let index = server.metric("spine_index").unwrap();
     server.stop();
 
     server.set_binary(spine_process::binary());
-    serve(&mut server, &[]);
+    server.serve(&[]);
     assert!(server.metric("spine_index").unwrap() >= index);
     must_have_all(server.http);
     if server.metric("spine_rules") == Some(1.0) {
@@ -430,7 +427,7 @@ fn what_an_earlier_release_saved_is_restored() {
     let at = |name: &str| place.path().join(name);
     let mut before = Server::new(&at("before"), "n1");
     before.set_binary(&binary);
-    serve(&mut before, &[]);
+    before.serve(&[]);
     fill(before.http);
     let addr = before.grpc.to_string();
     let file = at("saved");
@@ -446,7 +443,7 @@ fn what_an_earlier_release_saved_is_restored() {
     let data = after.data();
     let restored = ["snapshot", "restore", file, "--data-dir", data.to_str().unwrap()];
     run(spine_process::binary(), &restored);
-    serve(&mut after, &[]);
+    after.serve(&[]);
     must_have_all(after.http);
     assert_eq!(
         after.metric("spine_rules"),
@@ -462,11 +459,6 @@ fn what_an_earlier_release_saved_is_restored() {
 }
 
 /// Starts a server as a cluster of its own, and waits until it is ready.
-fn serve(server: &mut Server, options: &[&str]) {
-    server.start(&[&["serve"], options].concat());
-    server.await_ready();
-}
-
 fn run(binary: &Path, arguments: &[&str]) {
     let output = Command::new(binary).args(arguments).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {output:?}");

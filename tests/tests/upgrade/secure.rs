@@ -5,7 +5,9 @@ use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
 
 use spine_tests::{
     cluster::{Cluster, SERVERS},
-    http, spine_process, wait,
+    http,
+    server::ROOT,
+    spine_process, wait,
     writers::Load,
 };
 
@@ -13,8 +15,6 @@ use super::{BETWEEN, PATIENCE, restart, run, spine};
 
 const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
-/// Secret of the first management token.
-const ROOT: &str = "5ec2e700-0000-4000-8000-000000000001";
 
 /// Lets a running cluster use TLS between its servers, and then ask for credentials. The clients of `load`
 /// know none, so the anonymous token gets all rights before.
