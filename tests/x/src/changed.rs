@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 use crate::{
     ci, install, lints,
     run::Plan::{self, Sequence},
-    selection::Selection,
+    selection::{BUILD_SETTINGS, Selection},
     stages::{self, in_root},
     workspace::Workspace,
 };
@@ -13,8 +13,6 @@ use crate::{
 /// Package whose tests check the whole repository. With it, cargo also selects the same features as for the
 /// workspace, and so compiles nothing twice.
 const ALWAYS_TESTED: &str = "spine-tests";
-/// Beginnings of the paths on which every crate depends.
-const BUILD_SETTINGS: [&str; 3] = ["Cargo.", ".cargo/", "rust-toolchain"];
 
 /// Files that were changed, added or deleted since the branch left `base`, committed or not.
 ///
@@ -36,9 +34,13 @@ pub(crate) fn plan(workspace: &Workspace, files: &[String]) -> Result<Plan, Stri
     let packages = affected_packages(workspace, files)?;
     let packages: Vec<_> = packages.iter().map(|name| format!("--package={name}")).collect();
     Ok(Sequence(vec![
-        lints::all(workspace).into(),
-        stages::tests(workspace, &packages).into(),
-        ci::selected(workspace, &Selection::Changed(files.to_vec())),
+        stages::system().into(),
+        lints::quick(workspace).into(),
+        ci::beside_lints(
+            workspace,
+            &Selection::Changed(files.to_vec()),
+            vec![stages::tests(workspace, &packages)],
+        ),
     ]))
 }
 

@@ -22,16 +22,11 @@ pub(crate) fn plan(workspace: &Workspace, selection: &Selection) -> Plan {
 
 /// All of them but `cargo test --workspace`.
 pub(crate) fn after_tests(workspace: &Workspace, selection: &Selection) -> Plan {
-    // Cargo locks a target directory while it compiles, and each test program is started by cargo.
-    let elsewhere = |lint: Stage| lint.with_variable("CARGO_TARGET_DIR", workspace.target.join("x/lints"));
-    let mut background: Vec<_> = lints::rust(workspace).into_iter().map(elsewhere).collect();
-    background.push(lints::go(workspace));
-    Sequence(vec![lints::quick(workspace).into(), with_background(workspace, selection, background)])
-}
-
-/// Their tests that a selection has.
-pub(crate) fn selected(workspace: &Workspace, selection: &Selection) -> Plan {
-    with_background(workspace, selection, Vec::new())
+    Sequence(vec![
+        stages::system().into(),
+        lints::quick(workspace).into(),
+        beside_lints(workspace, selection, Vec::new()),
+    ])
 }
 
 /// Every test program whole, one after another. `faults` and `memory` judge their bounds on optimized servers.
@@ -53,19 +48,20 @@ pub(crate) fn everything(workspace: &Workspace) -> Result<Plan, String> {
     Ok(Sequence(commands.map(Plan::from).into()))
 }
 
-/// The selected tests. Stages in the background only compute, and get the processor time that the waiting tests
-/// leave.
-fn with_background(workspace: &Workspace, selection: &Selection, mut background: Vec<Stage>) -> Plan {
-    if selection.covers(&["examples/embedded", "node/src/lib.rs", "node/Cargo.toml", "node/api/"]) {
-        background.push(part_of(workspace, "embedding", &["a_program_compiles"]));
-    }
+/// The stages `first`, and then the selected tests. Beside them run the lints that compile, and other stages that
+/// only compute. These get the processor time that the tests leave.
+pub(crate) fn beside_lints(workspace: &Workspace, selection: &Selection, first: Vec<Stage>) -> Plan {
+    let mut background = vec![lints::go(workspace)];
+    background.extend(lane(workspace, selection, Lane::Background));
     if selection.covers(LOG) || selection.covers(&["node/core/src", "node/registry/src", "tests/src/sim"]) {
         background.push(stages::simulate(workspace, &["--seeds", "1..5"]));
         background.push(stages::simulate(workspace, &["--life", "--seeds", "1..3"]));
     }
-    let background: Vec<_> = background.into_iter().map(Stage::when_idle).collect();
-    let lanes = |lanes: &[Lane]| Parallel(lanes.iter().map(|one| lane(workspace, selection, *one)).collect());
+    let idle = |stages: Vec<Stage>| Plan::from(stages.into_iter().map(Stage::when_idle).collect::<Vec<_>>());
+    let lanes =
+        |lanes: &[Lane]| Parallel(lanes.iter().map(|one| lane(workspace, selection, *one).into()).collect());
     let tests = Sequence(vec![
+        first.into(),
         preparation(workspace, selection),
         lanes(&[Lane::Clients1, Lane::Clients2, Lane::Clients3]),
         lanes(&[Lane::Faults1, Lane::Faults2]),
@@ -74,17 +70,20 @@ fn with_background(workspace: &Workspace, selection: &Selection, mut background:
     ]);
     // The proof that a seed repeats runs alone: a seed that gets next to no processor time doesn't always
     // repeat.
-    Sequence(vec![Parallel(vec![tests, background.into()]), lanes(&[Lane::Simulation])])
+    Sequence(vec![
+        Parallel(vec![tests, idle(lints::rust(workspace)), idle(background)]),
+        lanes(&[Lane::Simulation]),
+    ])
 }
 
 /// All builds, beside what needs no compiler.
 fn preparation(workspace: &Workspace, selection: &Selection) -> Plan {
     let names = || selection.programs().map(|program| program.name);
     let mut builds = vec![stages::build_tests(workspace, names())];
-    if names().any(|name| name == "upgrade" || name == "secure_cluster") {
+    if names().any(|name| name == "upgrade") {
         builds.push(stages::build_previous_release(workspace));
     }
-    let mut others = vec![stages::system()];
+    let mut others = Vec::new();
     let mut afterwards = Vec::new();
     if selection.covers(&["client/python/", "docs/getting-started.md", "node/dialects/consul/src"]) {
         // These wait for a registry that they simulate themselves.
@@ -94,18 +93,13 @@ fn preparation(workspace: &Workspace, selection: &Selection) -> Plan {
     Sequence(vec![Parallel(vec![builds.into(), others.into()]), afterwards.into()])
 }
 
-/// Programs of a lane, one after another.
-fn lane(workspace: &Workspace, selection: &Selection, lane: Lane) -> Plan {
+/// Stages for the programs of a lane.
+fn lane(workspace: &Workspace, selection: &Selection, lane: Lane) -> Vec<Stage> {
     let stages = |program: &Program| match program.part_in_ci {
         [] => staged(workspace, &[program.name]),
         part => vec![part_of(workspace, program.name, part)],
     };
-    selection
-        .programs()
-        .filter(|program| program.lane == Some(lane))
-        .flat_map(stages)
-        .collect::<Vec<_>>()
-        .into()
+    selection.programs().filter(|program| program.lane == Some(lane)).flat_map(stages).collect()
 }
 
 /// Short runs of the harness in `jepsen/`, each with the paths that it tests most directly.

@@ -35,14 +35,16 @@ pub(crate) fn rust(workspace: &Workspace) -> Vec<Stage> {
     fewest.args(["--no-default-features", "--", "-D", "warnings"]);
     let mut doc = in_root(workspace, ["doc", "--workspace", "--no-deps"]);
     doc.env("RUSTDOCFLAGS", "-D warnings");
-    vec![
+    let stages = [
         Stage::tool("fmt", in_root(workspace, ["fmt", "--all", "--check"])),
         Stage::tool("clippy", clippy(&["--all-targets"])),
         // `--all-targets` omits targets with `test = false`, also beside `--test`.
         Stage::tool("clippy of the other test programs", clippy(&["--test", "*"])),
         Stage::tool("clippy of the client's fewest features", fewest),
         Stage::tool("doc", doc),
-    ]
+    ];
+    // Cargo locks a target directory while it compiles, and the tests that run beside the lints start cargo too.
+    stages.map(|stage| stage.with_variable("CARGO_TARGET_DIR", workspace.target.join("x/lints"))).into()
 }
 
 /// Linters that need no compiler.

@@ -1,13 +1,13 @@
 //! Test programs that `cargo test` leaves out: the command of `cargo x` that runs each of them, its place in CI,
 //! and the changes that call for it.
 
-use Lane::{Alone, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
+use Lane::{Alone, Background, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
 use Suite::{Compat, Faults, Memory, Outside, Sim, Test, Upgrade};
 
 /// Number of shares of the programs that take turns. A run of CI has one of them.
-pub(crate) const SHARES: u32 = 3;
+pub(crate) const SHARES: u32 = 5;
 
-/// A test program.
+/// A test program, or a part of one that has a place of its own in CI.
 pub(crate) struct Program {
     pub(crate) name: &'static str,
     pub(crate) suite: Suite,
@@ -53,6 +53,8 @@ pub(crate) enum Lane {
     Faults2,
     /// Programs beside which nothing runs, because they measure elections or keep both processors busy.
     Alone,
+    /// Programs that only compile. They run beside all others, at idle priority.
+    Background,
     Simulation,
 }
 
@@ -60,10 +62,13 @@ pub(crate) enum Lane {
 pub(crate) const LOG: &[&str] = &["node/replica/src", "node/storage/src"];
 const CONSUL: &str = "node/dialects/consul/src";
 const ETCD: &str = "node/dialects/etcd/src";
+const SECURE_CLUSTER: &[&str] =
+    &["node/file/", "node/identity/", "node/link/", "node/server/src", "node/src/", "docs/secure-cluster.md"];
+/// Code that reads what earlier releases have stored or sent.
+const FORMATS: &[&str] = &["node/core/src", "node/replica/src", "node/storage/src", "tests/upgrade/"];
 
-/// All programs, in the order in which they run.
+/// All programs, in the order in which they run. The parts of a program stand together.
 pub(crate) const PROGRAMS: &[Program] = &[
-    // `ci.rs` has the test that compiles the example.
     program(
         "embedding",
         Test,
@@ -71,18 +76,41 @@ pub(crate) const PROGRAMS: &[Program] = &[
     )
     .in_lane(Clients1)
     .only(&["--skip", "node_alone::"]),
+    program(
+        "embedding",
+        Test,
+        &[
+            "examples/embedded",
+            "node/src/lib.rs",
+            "node/Cargo.toml",
+            "node/api/",
+            "node/replica/src/embedded",
+        ],
+    )
+    .in_lane(Background)
+    .in_share(5)
+    .only(&["a_program_compiles"]),
     program("outside", Outside, &["Cargo.", "docs/embedding.md", "client/README.md"]),
     program("host_agent", Compat, &["node/agent/src"]).in_lane(Clients1),
-    program("tenants", Compat, &["node/core/src/access", "node/registry/src", "node/dialects/", "proto/"])
-        .in_lane(Alone),
-    program("tutorial", Compat, &["client/python/src", "tests/compat/tutorials"]).in_lane(Clients1),
     program(
-        "secure_cluster",
+        "tenants",
         Compat,
-        &["node/identity/", "node/link/", "node/server/src", "node/src/", "docs/secure-cluster.md"],
+        &["node/core/src/access", "node/grant/", "node/registry/src", "node/dialects/", "proto/"],
     )
-    .in_lane(Alone)
-    .only(&["--skip", "older_releases"]),
+    .in_lane(Alone),
+    program("tutorial", Compat, &["client/python/src", "tests/compat/tutorials"]).in_lane(Clients1),
+    program("secure_cluster", Compat, SECURE_CLUSTER).in_lane(Alone).only(&[
+        "--skip",
+        "upgrade::",
+        "--skip",
+        "tutorials::",
+    ]),
+    // In the share of `upgrade`, which builds the previous release.
+    program("secure_cluster", Compat, FORMATS).in_lane(Alone).in_share(4).only(&["previous_release"]),
+    program("secure_cluster", Compat, &["client/python/src", "tests/compat/tutorials"])
+        .in_lane(Alone)
+        .in_share(5)
+        .only(&["tutorials::"]),
     program("demo", Compat, &["deploy/demo", "client/python/src"]).in_lane(Clients3).only(&["a_kiosk_goes"]),
     program("etcd_compat", Compat, &[ETCD, "node/etcd-proto/", "tests/compat/etcd"])
         .in_lane(Alone)
@@ -94,7 +122,8 @@ pub(crate) const PROGRAMS: &[Program] = &[
         Compat,
         &[CONSUL, "node/model/src", "tests/compat/clients", "tests/compat/consul"],
     )
-    .in_lane(Clients2),
+    .in_lane(Clients2)
+    .in_share(5),
     program(
         "envoy",
         Compat,
@@ -119,9 +148,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program("browser", Compat, &["node/dialects/ui/src", "node/registry/src/login", "tests/compat/browser"])
         .in_lane(Alone)
         .in_share(3),
-    program("upgrade", Upgrade, &["node/core/src", "node/replica/src", "node/storage/src", "tests/upgrade/"])
-        .in_lane(Clients2)
-        .only(&["--skip", "older_releases"]),
+    program("upgrade", Upgrade, FORMATS).in_lane(Clients2).in_share(4).only(&["--skip", "older_releases"]),
     program("crash", Faults, LOG).in_lane(Faults1),
     program("powercut_storage", Faults, &["node/storage/src"]).in_lane(Faults2),
     program("runbooks", Faults, &["deploy/runbooks", "node/cli/src", "node/replica/src/members"])
@@ -142,7 +169,15 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program(
         "memory",
         Memory,
-        &["node/registry/src/memory", "node/replica/src/raft/snapshot", "node/server/src/server"],
+        &[
+            "node/registry/src/memory",
+            "node/replica/src/raft/snapshot",
+            "node/server/src/server",
+            // It needs a line for each call that lists or streams, and shares source files with `tenants`.
+            "proto/",
+            "node/etcd-proto/",
+            "tests/tests/tenants/",
+        ],
     )
     .in_lane(Alone)
     .only(&["--skip", "each_filling"]),
@@ -174,7 +209,8 @@ impl Suite {
 
     /// Names of its programs.
     pub(crate) fn programs(self) -> Vec<&'static str> {
-        PROGRAMS.iter().filter(|program| program.suite == self).map(|program| program.name).collect()
+        let programs = PROGRAMS.chunk_by(|a, b| a.name == b.name).map(|parts| &parts[0]);
+        programs.filter(|program| program.suite == self).map(|program| program.name).collect()
     }
 
     pub(crate) fn command(self) -> &'static str {

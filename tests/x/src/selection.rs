@@ -2,6 +2,9 @@
 
 use crate::programs::{PROGRAMS, Program, SHARES, Suite};
 
+/// Beginnings of the paths on which every crate depends.
+pub(crate) const BUILD_SETTINGS: &[&str] = &["Cargo.", ".cargo/", "rust-toolchain"];
+
 /// Rule that chooses among the programs that have a place in CI.
 pub(crate) enum Selection {
     /// Those that always run, and one share of those that take turns.
@@ -36,8 +39,13 @@ impl Selection {
     pub(crate) fn report(&self) -> String {
         let mut lines = vec![match self {
             Self::Share(share) => {
-                let names =
-                    self.programs().filter(|program| program.share.is_some()).map(|program| program.name);
+                let names = self.programs().filter(|program| program.share.is_some()).map(|program| {
+                    if program.part_in_ci.is_empty() {
+                        program.name.to_owned()
+                    } else {
+                        format!("a part of {}", program.name)
+                    }
+                });
                 format!(
                     "Of the programs that take turns, this run has share {share} of {SHARES}: {}.\n\
                      `cargo x ci --all` adds more faults and seeds, the bounds on time and memory, and these:",
@@ -57,11 +65,13 @@ impl Selection {
     }
 
     fn left_out(&self, suite: Suite) -> Option<String> {
-        let concerned = PROGRAMS.iter().filter(|program| program.suite == suite && self.concerns(program));
-        let names = concerned.filter_map(|program| match (self.runs(program), program.part_in_ci) {
-            (false, _) => Some(program.name.to_owned()),
-            (true, []) => None,
-            (true, _) => Some(format!("the rest of {}", program.name)),
+        let is_concerned = |name| PROGRAMS.iter().any(|part| part.name == name && self.concerns(part));
+        let names = suite.programs().into_iter().filter(|name| is_concerned(*name)).filter_map(|name| {
+            match self.programs().find(|program| program.name == name).map(|program| program.part_in_ci) {
+                None => Some(name.to_owned()),
+                Some([]) => None,
+                Some(_) => Some(format!("the rest of {name}")),
+            }
         });
         let names = names.collect::<Vec<_>>().join(", ");
         (!names.is_empty()).then(|| format!("  cargo x {:8} {names}", suite.command()))
@@ -76,11 +86,14 @@ impl Selection {
     }
 
     fn concerns(&self, program: &Program) -> bool {
-        // All programs use the files directly in `tests/src`. Its folders are programs of their own.
-        let is_helper =
-            |file: &String| file.strip_prefix("tests/src/").is_some_and(|rest| !rest.contains('/'));
+        // All programs use the library in `tests/src`. Two of its folders are programs of their own.
+        let is_helper = |file: &String| {
+            let rest = file.strip_prefix("tests/src/");
+            rest.is_some_and(|rest| !rest.starts_with("bench/") && !rest.starts_with("sim/"))
+        };
         matches!(self, Self::Changed(files) if files.iter().any(is_helper))
-            || self.covers(&["Cargo.", "tests/testbed/src"])
+            || self.covers(BUILD_SETTINGS)
+            || self.covers(&["tests/testbed/src"])
             || self.covers(program.subjects)
             || self.covers(&[&format!("tests/tests/{}", program.name)])
     }
@@ -99,7 +112,8 @@ mod tests {
         let commits = (0..SHARES).map(|number| Selection::of_commit(&format!("{number:07x}")).unwrap());
         let commits: Vec<_> = commits.collect();
         for program in PROGRAMS {
-            let runs = |commit| names(commit).contains(&program.name);
+            let row = |program: &Program| (program.name, program.part_in_ci);
+            let runs = |commit: &Selection| commit.programs().any(|selected| row(selected) == row(program));
             assert_eq!(commits.iter().any(runs), program.lane.is_some(), "{}", program.name);
             for commit in &commits {
                 let left_out = commit.left_out(program.suite).unwrap_or_default();
@@ -115,6 +129,10 @@ mod tests {
         let changed = |file: &str| Selection::Changed(vec![file.to_owned()]);
         assert_eq!(names(&changed("node/agent/src/lib.rs")), ["host_agent"]);
         assert_eq!(names(&changed("tests/tests/envoy/main.rs")), ["envoy"]);
+        assert_eq!(names(&changed("tests/src/sim/node.rs")), ["sim_repeats"]);
+        for shared in ["tests/src/tutorial/scenarios.rs", "rust-toolchain.toml"] {
+            assert_eq!(names(&changed(shared)), names(&changed("Cargo.lock")), "{shared}");
+        }
         let chart = changed("deploy/helm/spine/Chart.yaml");
         assert!(names(&chart).is_empty());
         assert!(chart.report().ends_with("by hand:\n  cargo x compat   packages"), "{}", chart.report());
