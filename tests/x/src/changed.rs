@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use crate::{
-    ci, install, lints,
-    run::Plan::{self, Sequence},
+    ci, install,
+    run::Plan,
     selection::{BUILD_SETTINGS, Selection},
     stages::{self, in_root},
     workspace::Workspace,
@@ -33,15 +33,8 @@ pub(crate) fn files(workspace: &Workspace, base: &str) -> Result<Vec<String>, St
 pub(crate) fn plan(workspace: &Workspace, files: &[String]) -> Result<Plan, String> {
     let packages = affected_packages(workspace, files)?;
     let packages: Vec<_> = packages.iter().map(|name| format!("--package={name}")).collect();
-    Ok(Sequence(vec![
-        stages::system().into(),
-        lints::quick(workspace).into(),
-        ci::beside_lints(
-            workspace,
-            &Selection::Changed(files.to_vec()),
-            vec![stages::tests(workspace, &packages)],
-        ),
-    ]))
+    let tests = vec![stages::tests(workspace, &packages)];
+    Ok(ci::with_lints(workspace, &Selection::Changed(files.to_vec()), tests))
 }
 
 /// Packages that have one of these files, and those that depend on its code.

@@ -22,11 +22,7 @@ pub(crate) fn plan(workspace: &Workspace, selection: &Selection) -> Plan {
 
 /// All of them but `cargo test --workspace`.
 pub(crate) fn after_tests(workspace: &Workspace, selection: &Selection) -> Plan {
-    Sequence(vec![
-        stages::system().into(),
-        lints::quick(workspace).into(),
-        beside_lints(workspace, selection, Vec::new()),
-    ])
+    with_lints(workspace, selection, Vec::new())
 }
 
 /// Every test program whole, one after another. `faults` and `memory` judge their bounds on optimized servers.
@@ -48,9 +44,9 @@ pub(crate) fn everything(workspace: &Workspace) -> Result<Plan, String> {
     Ok(Sequence(commands.map(Plan::from).into()))
 }
 
-/// The stages `first`, and then the selected tests. Beside them run the lints that compile, and other stages that
-/// only compute. These get the processor time that the tests leave.
-pub(crate) fn beside_lints(workspace: &Workspace, selection: &Selection, first: Vec<Stage>) -> Plan {
+/// The quick lints, the stages `first`, and then the selected tests. Beside them run the lints that compile, and other
+/// stages that only compute. These get the processor time that the tests leave.
+pub(crate) fn with_lints(workspace: &Workspace, selection: &Selection, first: Vec<Stage>) -> Plan {
     let mut background = vec![lints::go(workspace)];
     background.extend(lane(workspace, selection, Lane::Background));
     if selection.covers(LOG) || selection.covers(&["node/core/src", "node/registry/src", "tests/src/sim"]) {
@@ -60,18 +56,21 @@ pub(crate) fn beside_lints(workspace: &Workspace, selection: &Selection, first: 
     let idle = |stages: Vec<Stage>| Plan::from(stages.into_iter().map(Stage::when_idle).collect::<Vec<_>>());
     let lanes =
         |lanes: &[Lane]| Parallel(lanes.iter().map(|one| lane(workspace, selection, *one).into()).collect());
-    let tests = Sequence(vec![
-        first.into(),
+    let selected = Sequence(vec![
         preparation(workspace, selection),
         lanes(&[Lane::Clients1, Lane::Clients2, Lane::Clients3]),
         lanes(&[Lane::Faults1, Lane::Faults2]),
         lanes(&[Lane::Alone]),
         harness(workspace, selection),
     ]);
+    // `first` builds the simulation. A build at idle priority would hold cargo's lock, and so delay the tests.
+    let tests = Sequence(vec![first.into(), Parallel(vec![selected, idle(background)])]);
     // The proof that a seed repeats runs alone: a seed that gets next to no processor time doesn't always
     // repeat.
     Sequence(vec![
-        Parallel(vec![tests, idle(lints::rust(workspace)), idle(background)]),
+        stages::system().into(),
+        lints::quick(workspace).into(),
+        Parallel(vec![tests, idle(lints::rust(workspace))]),
         lanes(&[Lane::Simulation]),
     ])
 }
