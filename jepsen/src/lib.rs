@@ -33,6 +33,8 @@ pub mod schedule;
 pub mod self_test;
 mod site;
 pub mod soak;
+mod trials;
+pub mod truth;
 pub mod workload;
 
 pub use spine_testbed::http;

@@ -13,7 +13,7 @@ use std::{
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use spine_jepsen::{
     access::Access,
-    checker::holders::HoldersReport,
+    checker::{holders::HoldersReport, truth::TruthReport},
     db::{self, LogEngine, Shape},
     doctor,
     endpoint::{Endpoint, Endpoints},
@@ -30,6 +30,7 @@ use spine_jepsen::{
     run::{self, RunPlan},
     schedule::{FaultKind, Schedule},
     self_test, soak,
+    truth::{self, TruthPlan, week::Event},
 };
 use spine_testbed::namespace;
 
@@ -62,6 +63,18 @@ enum Command {
     /// Hold a lock of the Rust client, as a program of `holders`
     #[command(hide = true)]
     Hold { actions: PathBuf, lock: String, addresses: String },
+    /// Play the events of an ordinary week on Spine and Consul, and count the seconds of wrong lookups
+    Truth(Truth),
+    /// One trial of `truth`, which starts this command
+    #[command(hide = true)]
+    TruthTrial {
+        #[command(flatten)]
+        trial: truth::record::Trial,
+        #[arg(long)]
+        event: Vec<Event>,
+        #[arg(long)]
+        directory: PathBuf,
+    },
     /// Type sequences of the manual's tasks on a secure cluster, and check what the commands have promised
     Operate(Operate),
     /// Break two linked clusters and the network between them, and check the copy and the failover
@@ -126,6 +139,26 @@ struct Hosts {
     #[arg(long, value_delimiter = ',')]
     fault: Vec<HostFault>,
     /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct Truth {
+    /// Registries
+    #[arg(long, value_delimiter = ',', default_value = "spine,consul")]
+    target: Vec<truth::record::Registry>,
+    /// Seeds. Each is a trial for each registry
+    #[arg(long, value_delimiter = ',', default_value = "1,2,3,4,5")]
+    seed: Vec<u64>,
+    /// Events, in their order. Default: the week of each seed
+    #[arg(long, value_delimiter = ',')]
+    event: Vec<Event>,
+    /// Number of trials at a time
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// Directory of the trials. Those that it already contains are checked too, and not repeated. Default: a
+    /// new one in jepsen-results
     #[arg(long)]
     directory: Option<PathBuf>,
 }
@@ -260,6 +293,11 @@ fn main() -> ExitCode {
         Command::Holders(holders) => conclude_holders(holders.run()),
         Command::HoldersTrial { trial, program, directory } => {
             let done = namespace::enter().and_then(|()| holders::trial::run(trial, &program, &directory));
+            finish(done.map(|()| (String::new(), true)).map_err(Into::into))
+        }
+        Command::Truth(truth) => finish(truth.run().map(|report| (report.to_string(), report.is_ok()))),
+        Command::TruthTrial { trial, event, directory } => {
+            let done = namespace::enter().and_then(|()| truth::trial::run(trial, &event, &directory));
             finish(done.map(|()| (String::new(), true)).map_err(Into::into))
         }
         Command::Hold { actions, lock, addresses } => {
@@ -432,6 +470,21 @@ impl Hosts {
         let directory = new_directory(self.directory, "hosts", self.seed)?;
         println!("writing to {}", directory.display());
         Ok(hosts::run(&HostsPlan { faults, seed: self.seed, directory, binary: db::binary()? })?)
+    }
+}
+
+impl Truth {
+    fn run(self) -> Result<TruthReport, Box<dyn Error>> {
+        let Self { target, seed, event, jobs, directory } = self;
+        let directory =
+            directory.unwrap_or_else(|| format!("jepsen-results/{}-truth", unix_seconds()).into());
+        let seeds = seed.into_iter().collect();
+        println!("writing to {}", directory.display());
+        let plan = TruthPlan { registries: each_once(&target), seeds, events: event, jobs, directory };
+        Ok(truth::run(&plan, |trial, result| match result {
+            Ok(()) => println!("{trial} is done"),
+            Err(error) => eprintln!("{trial}: {error}"),
+        })?)
     }
 }
 

@@ -3,20 +3,28 @@
 //! Commands run as a user without privileges. So they keep their files in the home directory, and can't change
 //! the real machine.
 
+pub(crate) mod cluster;
+
 use std::{
     collections::BTreeMap,
     fmt,
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::{self, Read, Seek, Write},
     net::Ipv4Addr,
-    os::unix::{fs::chown, process::CommandExt},
+    os::unix::{
+        fs::{PermissionsExt, chown},
+        process::CommandExt,
+    },
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
     time::Duration,
 };
 
-use rustix::mount::{mount_bind, mount_bind_recursive};
+use rustix::{
+    mount::{mount_bind, mount_bind_recursive},
+    process::Signal,
+};
 use spine_testbed::{process::Process, wait};
 
 use crate::net::{Host, Matrix, Network, Node};
@@ -36,6 +44,10 @@ const HOMES: &str = "/srv/home";
 /// Configuration file of a server, within the home directory. It stands in for that of the package.
 const CONFIG: &str = "spine.toml";
 pub(crate) const BINARY: &str = "/srv/bin/spine";
+/// Script in the place of systemd's command. Whatever it is asked, it prints the file [`SYSTEM_STATE`].
+const SYSTEMCTL: &str = "/srv/bin/systemctl";
+/// File in the home directory with the machine's state, in the words of `systemctl is-system-running`.
+const SYSTEM_STATE: &str = "system-state";
 const TRANSCRIPT: &str = "/srv/steps.log";
 /// Commands that have no option `--timeout`.
 const WITHOUT_TIMEOUT: [&str; 8] = ["init", "join", "serve", "agent", "move", "restore", "context", "grant"];
@@ -100,6 +112,8 @@ impl Site {
         File::create(&binary)?;
         mount_bind(program, &binary)?;
         mount_bind_recursive(directory, ROOT)?;
+        fs::write(SYSTEMCTL, format!("#!/bin/sh\ncat \"$HOME/{SYSTEM_STATE}\"\n"))?;
+        fs::set_permissions(SYSTEMCTL, Permissions::from_mode(0o755))?;
         for directory in [HOMES, SHARED, SCHEDULED_BACKUPS] {
             create_for_user(Path::new(directory))?;
         }
@@ -173,6 +187,31 @@ impl Site {
             .process
             .stop(PATIENCE)?
             .map_or(Ok(()), |_| self.note(&format!("# {name} is stopped")))
+    }
+
+    /// Stops the servers or agents of several machines at once, as systemd does for a shutdown.
+    pub(crate) fn shut_down(&mut self, names: &[&str]) -> io::Result<()> {
+        for name in names {
+            fs::write(home(name).join(SYSTEM_STATE), "stopping")?;
+            self.process(name).signal(Signal::TERM)?;
+        }
+        for name in names {
+            self.machine(name).process.await_end(PATIENCE)?;
+            self.kill(name)?;
+            fs::write(home(name).join(SYSTEM_STATE), "running")?;
+        }
+        Ok(())
+    }
+
+    /// Starts a further command on a machine. It runs as root, because it may start a program that is installed where
+    /// the user can't read.
+    pub(crate) fn start_beside(&mut self, name: &str, label: &str, line: &str) -> io::Result<Process> {
+        self.note(&format!("{name}# {line} &"))?;
+        let mut command = self.command(name, line);
+        command.uid(0).gid(0);
+        let mut process = Process::new(label, Path::new(ROOT).join(format!("{label}.log")));
+        self.inside(name, || process.start(&mut command))??;
+        Ok(process)
     }
 
     pub(crate) fn kill(&mut self, name: &str) -> io::Result<()> {
@@ -261,7 +300,7 @@ impl Site {
         command.args(line.split_whitespace().skip(1)).current_dir(home(name)).uid(USER).gid(USER);
         command
             .env_clear()
-            .env("PATH", "/usr/bin:/bin")
+            .env("PATH", "/srv/bin:/usr/bin:/bin")
             .env("HOME", home(name))
             .env("SPINE_CONFIG", home(name).join(CONFIG));
         if self.is_slow && line.split_whitespace().nth(1).is_some_and(|it| !WITHOUT_TIMEOUT.contains(&it)) {
@@ -272,6 +311,7 @@ impl Site {
 
     fn install(&self, name: &str) -> io::Result<()> {
         create_for_user(&home(name))?;
+        fs::write(home(name).join(SYSTEM_STATE), "running")?;
         let data = home(name).join(SERVER_DATA);
         let timing = if self.is_slow { "peer-round-trip = \"400ms\"\n" } else { "" };
         let settings =

@@ -29,6 +29,7 @@
 //! * [`tenants`]: others can neither read nor change the things of a tenant.
 //! * [`hosts`]: on hosts with agents living instances are listed, dead ones are not, and maintenance holds.
 //! * [`holders`]: real programs have one holder of a lock at a time, and none is demoted without need.
+//! * [`truth`]: lookups are wrong only briefly after an event, and no longer than those of Consul.
 //! * [`cluster`]: terms and indexes never fall, and the cluster recovers from all faults.
 
 pub mod append;
@@ -56,6 +57,7 @@ pub mod revocation;
 pub mod secrets;
 pub mod set;
 pub mod tenants;
+pub mod truth;
 pub mod watch;
 
 use std::{collections::BTreeMap, fmt, time::Duration};

@@ -3,7 +3,7 @@
 mod backup;
 mod consul;
 mod credential;
-mod dns;
+pub(crate) mod dns;
 mod etcd;
 mod lease;
 mod native;

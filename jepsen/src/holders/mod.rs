@@ -12,20 +12,13 @@ pub mod record;
 pub mod trial;
 
 use std::{
-    env, fs, io,
+    fs, io,
     path::{Path, PathBuf},
-    process::Command,
-    thread,
 };
 
-use parking_lot::Mutex;
-use spine_testbed::namespace;
-
 use self::record::{HolderFault, Program, Target, Trial, TrialRecord, name};
-use crate::checker::holders::HoldersReport;
+use crate::{checker::holders::HoldersReport, trials};
 
-/// File with the record, in the directory of a trial.
-const RECORD: &str = "trial.json";
 /// File with the report, in the directory of all trials.
 pub const REPORT: &str = "holders.md";
 
@@ -66,27 +59,19 @@ impl HoldersPlan {
 /// # Errors
 /// A trial could not be carried out. The others are kept.
 pub fn run(plan: &HoldersPlan, done: impl Fn(Trial, &io::Result<()>) + Sync) -> io::Result<HoldersReport> {
-    fs::create_dir_all(&plan.directory)?;
-    let is_missing = |trial: &Trial| !plan.directory.join(trial.to_string()).join(RECORD).exists();
-    let waiting = Mutex::new(plan.trials().into_iter().filter(is_missing));
-    let next = || waiting.lock().next();
-    thread::scope(|scope| {
-        for _ in 0..plan.jobs {
-            scope.spawn(|| {
-                while let Some(trial) = next() {
-                    done(trial, &run_in_namespaces(plan, trial));
-                }
-            });
-        }
-    });
+    let arguments = |trial: Trial| {
+        let mut arguments = vec![
+            "holders-trial".to_owned(),
+            format!("--target={}", name(&trial.target)),
+            format!("--fault={}", name(&trial.fault)),
+            format!("--run={}", trial.run),
+        ];
+        arguments.extend(plan.programs.iter().map(|program| format!("--program={}", name(program))));
+        arguments
+    };
+    let outcome = trials::run(&plan.trials(), &plan.directory, plan.jobs, arguments, done);
     let report = replay(&plan.directory)?;
-    match plan.trials().into_iter().filter(is_missing).count() {
-        0 => Ok(report),
-        missing => Err(io::Error::other(format!(
-            "{missing} trials have no result: repeat them with --directory {}",
-            plan.directory.display()
-        ))),
-    }
+    outcome.map(|()| report)
 }
 
 /// Checks the trials in a directory, and writes the report.
@@ -94,32 +79,8 @@ pub fn run(plan: &HoldersPlan, done: impl Fn(Trial, &io::Result<()>) + Sync) -> 
 /// # Errors
 /// A record can't be read, or the report can't be written.
 pub fn replay(directory: &Path) -> io::Result<HoldersReport> {
-    let mut records: Vec<TrialRecord> = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let file = entry?.path().join(RECORD);
-        if file.exists() {
-            let record = serde_json::from_slice(&fs::read(&file)?);
-            records.push(record.map_err(|error| io::Error::other(format!("{}: {error}", file.display())))?);
-        }
-    }
+    let records: Vec<TrialRecord> = trials::records(directory)?;
     let report = HoldersReport::of(&records);
     fs::write(directory.join(REPORT), report.to_string())?;
     Ok(report)
-}
-
-fn run_in_namespaces(plan: &HoldersPlan, trial: Trial) -> io::Result<()> {
-    let directory = plan.directory.join(trial.to_string());
-    if directory.exists() {
-        fs::remove_dir_all(&directory)?;
-    }
-    let mut command = Command::new(env::current_exe()?);
-    command.args(["holders-trial", "--target", &name(&trial.target), "--fault", &name(&trial.fault)]);
-    command.args(["--run", &trial.run.to_string(), "--directory"]).arg(&directory);
-    command.args(plan.programs.iter().map(|program| format!("--program={}", name(program))));
-    let output = namespace::run(&mut command)?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!("ended with {}: {}", output.status, said.trim())));
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     path::Path,
     process::Command,
     sync::Arc,
@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
 use super::{
-    RECORD,
     actions::now,
     fleet::{self, DNS, Fleet, INCUMBENT, NEIGHBOUR, SUCCESSOR, address, host_of},
     nemesis,
@@ -90,7 +89,7 @@ pub fn run(trial: Trial, programs: &[Program], directory: &Path) -> io::Result<(
         contests: contests.iter().map(observed).collect(),
         incidents: [fleet.unexpected_failures()?, programs.unexpected_failures()?].concat(),
     };
-    fs::write(directory.join(RECORD), serde_json::to_vec(&record)?)
+    crate::trials::write(directory, &record)
 }
 
 /// Durations of the phases of a trial.

@@ -9,11 +9,11 @@ use std::{
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{
-    ANCHORS, LOCAL_INSTANCES,
+use super::{ANCHORS, LOCAL_INSTANCES};
+use crate::site::{
+    Place,
     cluster::{json_of, request},
 };
-use crate::site::Place;
 
 const PACE: Duration = Duration::from_millis(20);
 

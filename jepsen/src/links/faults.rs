@@ -8,14 +8,16 @@ use serde_json::json;
 use spine_testbed::wait;
 
 use super::{
-    Failure, LOCAL_INSTANCES, Pair,
+    LOCAL_INSTANCES, Pair,
     caller::{Caller, Counts},
-    cluster::Cluster,
     registration,
 };
 use crate::{
     net::{Host, Link},
-    site::{PATIENCE, Site},
+    site::{
+        PATIENCE, Site,
+        cluster::{Cluster, Failure},
+    },
 };
 
 /// Fault of a run.

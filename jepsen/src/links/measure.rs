@@ -8,12 +8,14 @@ use std::{
 use serde_json::{Value, json};
 use spine_testbed::wait;
 
-use super::{
-    Failure, Pair,
-    cluster::{json_of, request, request_here},
-    registration,
+use super::{Pair, registration};
+use crate::{
+    net::Link,
+    site::{
+        PATIENCE,
+        cluster::{Failure, json_of, request, request_here},
+    },
 };
-use crate::{net::Link, site::PATIENCE};
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// Instances of each service, and of each node.

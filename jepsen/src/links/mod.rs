@@ -13,7 +13,6 @@
 //! | the query `api` has an instance | in each response, and during a failover no request may fail |
 
 mod caller;
-mod cluster;
 mod faults;
 mod measure;
 
@@ -24,9 +23,12 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use serde_json::{Value, json};
 use spine_testbed::wait;
 
+use self::caller::Caller;
 pub use self::faults::LinkFault;
-use self::{caller::Caller, cluster::Cluster};
-use crate::site::{PATIENCE, Site};
+use crate::site::{
+    PATIENCE, Site,
+    cluster::{self, Cluster, Failure},
+};
 
 /// Instances of `api` in east. So many are held when they fail together.
 const LOCAL_INSTANCES: usize = 30;
@@ -46,21 +48,6 @@ pub struct LinksPlan {
     pub directory: PathBuf,
     /// Binary under test.
     pub binary: PathBuf,
-}
-
-/// Reason for which a run ends early.
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("{0}")]
-    Violation(String),
-    #[error(transparent)]
-    Harness(#[from] io::Error),
-}
-
-impl From<String> for Failure {
-    fn from(evidence: String) -> Self {
-        Self::Violation(evidence)
-    }
 }
 
 /// Run in progress.

@@ -34,7 +34,12 @@ pub(crate) struct Instance {
 impl Instance {
     /// Starts a healthy service on a free port of `host`.
     pub(crate) async fn start(host: IpAddr) -> io::Result<Self> {
-        let listener = TcpListener::bind((host, 0)).await?;
+        Self::start_at((host, 0).into()).await
+    }
+
+    /// Starts a healthy service at an address.
+    pub(crate) async fn start_at(address: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
         let (state, changes) = watch::channel(InstanceState::Up);
         let task = tokio::spawn(serve(listener, address, changes)).abort_handle();

@@ -8,7 +8,7 @@ mod append;
 mod backup;
 mod catalog;
 mod cluster;
-mod instance;
+pub(crate) mod instance;
 mod lease;
 mod lock;
 mod mesh;

@@ -1,4 +1,4 @@
-//! One of the two clusters: its servers, the manual's tasks on them, and requests to them.
+//! Cluster of `spine init`: its servers, the manual's tasks on them, and requests to them.
 
 use std::{
     fs, io,
@@ -12,22 +12,36 @@ use spine_testbed::{
     wait,
 };
 
-use super::Failure;
-use crate::site::{PATIENCE, Place, SHARED, Site, home};
+use super::{PATIENCE, Place, SHARED, Site, home};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     name: &'static str,
     /// Its servers, which have the names of their machines.
-    pub(super) servers: Vec<String>,
+    pub(crate) servers: Vec<String>,
     /// Number of servers that it has had.
     made: usize,
-    pub(super) token: String,
+    pub(crate) token: String,
+}
+
+/// Reason for which a run ends early.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("{0}")]
+    Violation(String),
+    #[error(transparent)]
+    Harness(#[from] io::Error),
+}
+
+impl From<String> for Failure {
+    fn from(evidence: String) -> Self {
+        Self::Violation(evidence)
+    }
 }
 
 impl Cluster {
-    pub(super) fn found(site: &mut Site, name: &'static str) -> Result<Self, Failure> {
+    pub(crate) fn found(site: &mut Site, name: &'static str) -> Result<Self, Failure> {
         let mut cluster = Self { name, servers: Vec::new(), made: 0, token: String::new() };
         let first = cluster.add_machine(site)?;
         must(
@@ -49,7 +63,7 @@ impl Cluster {
         site.add(&name).map(|()| name)
     }
 
-    pub(super) fn add_server(&mut self, site: &mut Site) -> Result<(), Failure> {
+    pub(crate) fn add_server(&mut self, site: &mut Site) -> Result<(), Failure> {
         let name = self.add_machine(site)?;
         self.join(site, &name)
     }
@@ -61,13 +75,16 @@ impl Cluster {
     }
 
     fn serve(&mut self, site: &mut Site, name: &str) -> Result<(), Failure> {
-        site.start(name, &format!("spine serve --backup-to {SHARED}/{}-backups", self.name))?;
+        site.start(
+            name,
+            &format!("spine serve --dns-addr 127.0.0.1:8600 --backup-to {SHARED}/{}-backups", self.name),
+        )?;
         self.servers.push(name.to_owned());
         self.await_voters(site)
     }
 
     /// Waits until each of its servers knows that all are alive and vote.
-    pub(super) fn await_voters(&self, site: &Site) -> Result<(), Failure> {
+    pub(crate) fn await_voters(&self, site: &Site) -> Result<(), Failure> {
         for name in &self.servers {
             wait::until_ok(PATIENCE, || {
                 let output = site.ask(name, "spine members -o json").map_err(|error| error.to_string())?;
@@ -81,7 +98,7 @@ impl Cluster {
     }
 
     /// Lets the oldest server leave.
-    pub(super) fn remove_server(&mut self, site: &mut Site) -> Result<(), Failure> {
+    pub(crate) fn remove_server(&mut self, site: &mut Site) -> Result<(), Failure> {
         let name = self.servers.remove(0);
         site.kill(&name)?;
         wait::until_ok(PATIENCE, || self.must(site, &format!("spine members remove {name}")))?;
@@ -89,14 +106,14 @@ impl Cluster {
         self.await_voters(site)
     }
 
-    pub(super) fn back_up(&self, site: &mut Site) -> Result<(), Failure> {
+    pub(crate) fn back_up(&self, site: &mut Site) -> Result<(), Failure> {
         let file = format!("{SHARED}/{}.snapshot", self.name);
         let _ = fs::remove_file(&file);
         self.must(site, &format!("spine snapshot save {file}")).map(drop)
     }
 
     /// Loses all servers with their disks, and restores the last backup at the same addresses.
-    pub(super) fn restore(&mut self, site: &mut Site) -> Result<(), Failure> {
+    pub(crate) fn restore(&mut self, site: &mut Site) -> Result<(), Failure> {
         let servers = std::mem::take(&mut self.servers);
         for name in &servers {
             site.kill(name)?;
@@ -109,20 +126,20 @@ impl Cluster {
     }
 
     /// Types a command on its first server, and returns the output.
-    pub(super) fn must(&self, site: &mut Site, line: &str) -> Result<String, Failure> {
+    pub(crate) fn must(&self, site: &mut Site, line: &str) -> Result<String, Failure> {
         must(site, &self.servers[0], line)
     }
 
-    pub(super) fn places(&self, site: &Site) -> Vec<Place> {
+    pub(crate) fn places(&self, site: &Site) -> Vec<Place> {
         self.servers.iter().map(|name| site.place(name)).collect()
     }
 
-    pub(super) fn put(&self, site: &Site, path: &str, body: &Value) -> Result<(), Failure> {
+    pub(crate) fn put(&self, site: &Site, path: &str, body: &Value) -> Result<(), Failure> {
         self.send(site, "PUT", path, body).map(drop)
     }
 
     /// Sends a request to one server after the other, until it succeeds.
-    pub(super) fn send(&self, site: &Site, method: &str, path: &str, body: &Value) -> Result<Value, Failure> {
+    pub(crate) fn send(&self, site: &Site, method: &str, path: &str, body: &Value) -> Result<Value, Failure> {
         let mut places = self.places(site).into_iter().cycle();
         Ok(wait::until_ok(PATIENCE, || {
             let place = places.next().expect("a cluster has servers");
@@ -131,13 +148,14 @@ impl Cluster {
     }
 }
 
-fn must(site: &mut Site, machine: &str, line: &str) -> Result<String, Failure> {
+/// Types a command on a machine, and returns the output.
+pub(crate) fn must(site: &mut Site, machine: &str, line: &str) -> Result<String, Failure> {
     let output = site.run(machine, line, PATIENCE)?;
     if output.is_success() { Ok(output.stdout.trim().to_owned()) } else { Err(output.to_string().into()) }
 }
 
 /// Sends a request to the server on a machine. A status other than success is an error.
-pub(super) fn request(
+pub(crate) fn request(
     place: &Place,
     token: Option<&str>,
     method: &str,
@@ -148,7 +166,7 @@ pub(super) fn request(
 }
 
 /// The same, on the machine of this thread.
-pub(super) fn request_here(
+pub(crate) fn request_here(
     token: Option<&str>,
     method: &str,
     path: &str,
@@ -164,6 +182,6 @@ pub(super) fn request_here(
     }
 }
 
-pub(super) fn json_of(response: &Response) -> Value {
+pub(crate) fn json_of(response: &Response) -> Value {
     serde_json::from_slice(&response.body).unwrap_or_default()
 }

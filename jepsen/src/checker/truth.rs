@@ -1,0 +1,231 @@
+//! Checker of the workload `truth`: lookups are wrong only briefly after an event, and no longer than those of Consul.
+//!
+//! | rule | bound |
+//! |---|---|
+//! | a lookup is wrong or fails | [`WRONG_MAX`] for each event, and more where the leases of silent hosts decide |
+//! | a lookup of Spine is wrong for longer than one of Consul | Spine's median is at most Consul's worst figure and [`RESOLUTION`]. Figures that leases decide are exempt |
+//! | a call through Envoy fails | never, unless hosts with instances of the service go down |
+//!
+//! Each figure is that of the worst view. Only this build of Spine is judged.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
+
+use crate::{
+    holders::record::name,
+    truth::{
+        record::{Api, EventRecord, Registry, TrialRecord, View, WrongTime},
+        week::Event,
+    },
+};
+
+/// Longest time of wrong lookups after an event: the interval and the timeout of a check, and the time to replace a
+/// server. Unoptimized servers get more.
+const WRONG_MAX: Duration = Duration::from_secs(if cfg!(debug_assertions) { 15 } else { 10 });
+/// Default lease of a host.
+const LEASE: Duration = Duration::from_secs(30);
+/// Inexactness of a figure: the callers look once a second.
+const RESOLUTION: Duration = Duration::from_secs(1);
+/// Calls that may fail when a host goes down with one of them in progress, or before Envoy has ejected it.
+const FAILED_CALLS_MAX: u32 = 5;
+
+/// Kind of wrong lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Measure {
+    Dead,
+    DeadInsteadOfNone,
+    Missing,
+    Unanswered,
+}
+
+impl Measure {
+    const ALL: [Self; 4] = [Self::Dead, Self::DeadInsteadOfNone, Self::Missing, Self::Unanswered];
+
+    fn title(self) -> &'static str {
+        match self {
+            Self::Dead => "dead listed",
+            Self::DeadInsteadOfNone => "dead instead of none",
+            Self::Missing => "living missing",
+            Self::Unanswered => "no answer",
+        }
+    }
+
+    /// Returns the worst view of an event, with its figure.
+    fn worst(self, record: &EventRecord) -> (Duration, Option<View>) {
+        let figure = |wrong: &WrongTime| match self {
+            Self::Dead => wrong.dead,
+            Self::DeadInsteadOfNone => wrong.dead_instead_of_none,
+            Self::Missing => wrong.missing,
+            Self::Unanswered => wrong.unanswered,
+        };
+        // An agent without servers answers only Consul's API and DNS, as `docs/agent.md` says.
+        let is_promised = |view: &View| {
+            (record.event, self, *view)
+                != (Event::HostsCutOff, Self::Unanswered, View { api: Api::Grpc, is_at_agent: true })
+        };
+        let views = record.views.iter().filter(|(view, _)| is_promised(view));
+        views.map(|(view, wrong)| (figure(wrong), Some(*view))).max().unwrap_or_default()
+    }
+
+    /// True if the lease of a host decides the figure.
+    fn awaits_lease(self, event: Event) -> bool {
+        match self {
+            Self::Dead | Self::DeadInsteadOfNone => matches!(event, Event::PowerLoss | Event::ZoneLoss),
+            // The leases end one by one, and the hold serves the living instances only once most have ended.
+            Self::Missing => event == Event::HostsCutOff,
+            Self::Unanswered => false,
+        }
+    }
+}
+
+/// Figures of all trials, and the broken rules.
+#[derive(Debug)]
+pub struct TruthReport {
+    records: BTreeMap<(Event, Registry), Vec<EventRecord>>,
+    violations: Vec<String>,
+}
+
+impl TruthReport {
+    /// Checks the records of trials.
+    pub fn of(trials: &[TrialRecord]) -> Self {
+        let mut report = Self { records: BTreeMap::new(), violations: Vec::new() };
+        for TrialRecord { trial, events } in trials {
+            for record in events {
+                report.records.entry((record.event, trial.target)).or_default().push(record.clone());
+                if trial.target == Registry::Spine {
+                    let named = |broken| format!("{trial}, {}: {broken}", name(&record.event));
+                    report.violations.extend(broken_bounds(record).into_iter().map(named));
+                }
+            }
+        }
+        for event in report.events() {
+            report.violations.extend(report.worse_than_consul(event));
+        }
+        report
+    }
+
+    /// True if no rule is broken.
+    pub fn is_ok(&self) -> bool {
+        self.violations.is_empty()
+    }
+
+    fn events(&self) -> BTreeSet<Event> {
+        self.records.keys().map(|(event, _)| *event).collect()
+    }
+
+    /// Returns the median and the worst figure of a registry's trials.
+    fn spread(&self, event: Event, registry: Registry, measure: Measure) -> Option<(Duration, Duration)> {
+        let records = self.records.get(&(event, registry))?;
+        let mut figures: Vec<_> = records.iter().map(|record| measure.worst(record).0).collect();
+        figures.sort();
+        Some((figures[figures.len() / 2], *figures.last()?))
+    }
+
+    fn worse_than_consul(&self, event: Event) -> Vec<String> {
+        let compare = |measure: Measure| {
+            let (spine, _) = self.spread(event, Registry::Spine, measure)?;
+            let (_, consul) = self.spread(event, Registry::Consul, measure)?;
+            (spine > consul + RESOLUTION).then(|| {
+                format!(
+                    "{}: {} for {spine:.0?}, and on Consul for at most {consul:.0?}",
+                    name(&event),
+                    measure.title()
+                )
+            })
+        };
+        Measure::ALL.into_iter().filter(|measure| !measure.awaits_lease(event)).filter_map(compare).collect()
+    }
+}
+
+fn broken_bounds(record: &EventRecord) -> Vec<String> {
+    let mut broken = Vec::new();
+    for measure in Measure::ALL {
+        let bound = match (measure.awaits_lease(record.event), measure) {
+            (false, _) => WRONG_MAX,
+            // Each host renews its lease three times in its length.
+            (true, Measure::Missing) => LEASE / 3 + WRONG_MAX,
+            (true, _) => LEASE + WRONG_MAX,
+        };
+        if let (figure, Some(view)) = measure.worst(record)
+            && figure > bound
+        {
+            broken.push(format!("{} for {figure:.0?} by {view}, which exceeds {bound:?}", measure.title()));
+        }
+    }
+    let loses_hosts = matches!(record.event, Event::Shutdown | Event::PowerLoss | Event::ZoneLoss);
+    if record.calls == 0 || record.failed_calls > if loses_hosts { FAILED_CALLS_MAX } else { 0 } {
+        broken.push(format!("{} of {} calls through Envoy failed", record.failed_calls, record.calls));
+    }
+    broken
+}
+
+impl fmt::Display for TruthReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "Seconds of the worst view: the median of the trials, and their worst.\n")?;
+        writeln!(
+            f,
+            "| event | registry | trials | {} | failed calls |",
+            Measure::ALL.map(Measure::title).join(" | ")
+        )?;
+        writeln!(f, "|---|---|---|---|---|---|---|---|")?;
+        for (&(event, registry), records) in &self.records {
+            write!(f, "| {} | {} | {} |", name(&event), name(&registry), records.len())?;
+            for (median, worst) in
+                Measure::ALL.into_iter().filter_map(|measure| self.spread(event, registry, measure))
+            {
+                write!(f, " {:.0} ({:.0}) |", median.as_secs_f64(), worst.as_secs_f64())?;
+            }
+            match records.iter().map(|record| record.calls).sum::<u32>() {
+                0 => writeln!(f, " |")?,
+                calls => writeln!(
+                    f,
+                    " {} of {calls} |",
+                    records.iter().map(|record| record.failed_calls).sum::<u32>()
+                )?,
+            }
+        }
+        writeln!(f)?;
+        self.violations.iter().try_for_each(|violation| writeln!(f, "FAIL: {violation}"))?;
+        if self.is_ok() { writeln!(f, "ok") } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::truth::record::Trial;
+
+    /// Trial with one event, after which a dead instance is listed for some seconds.
+    fn trial(target: Registry, event: Event, dead: u64, failed_calls: u32) -> TrialRecord {
+        let wrong = WrongTime { dead: Duration::from_secs(dead), ..WrongTime::default() };
+        let view = |api| View { api, is_at_agent: true };
+        let views = vec![(view(Api::Http), WrongTime::default()), (view(Api::Dns), wrong)];
+        TrialRecord {
+            trial: Trial { target, seed: 1 },
+            events: vec![EventRecord { event, views, calls: 50, failed_calls }],
+        }
+    }
+
+    #[test]
+    fn each_rule_finds_its_error() {
+        let violations = |event, spine, failed_calls, consul| {
+            let trials = [
+                trial(Registry::Spine, event, spine, failed_calls),
+                trial(Registry::Consul, event, consul, 0),
+            ];
+            TruthReport::of(&trials).violations.join("\n")
+        };
+        assert_eq!(violations(Event::Crash, 4, 0, 3), "");
+        assert_eq!(
+            violations(Event::Crash, 5, 0, 3),
+            "crash: dead listed for 5s, and on Consul for at most 3s"
+        );
+        assert!(violations(Event::Crash, 18, 0, 18).contains("dead listed for 18s by DNS at an agent"));
+        assert!(violations(Event::Upgrade, 0, 1, 0).contains("1 of 50 calls"));
+        assert_eq!(violations(Event::PowerLoss, 30, 1, 6), "");
+        assert!(violations(Event::PowerLoss, 46, 0, 6).contains("exceeds"));
+    }
+}

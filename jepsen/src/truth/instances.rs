@@ -1,0 +1,232 @@
+//! Instances of a trial: small HTTP servers on the hosts, and the truth about them.
+//!
+//! An answer of DNS has only addresses, so each instance has an address of its own. Nobody calls it: checks and sidecars
+//! use the loopback interface. Sidecars do call each other, so an instance of the mesh has its host's address.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::Ipv4Addr,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use spine_testbed::process::Process;
+
+use super::fleet::Fleet;
+use crate::{history::InstanceState, site::cluster::Failure, workload::instance::Instance};
+
+/// Interval of each health check.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Timeout of each health check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Service whose instances have sidecars.
+pub(super) const MESH_SERVICE: &str = "api";
+/// Tag of every second instance of the large services.
+pub(super) const TAG: &str = "blue";
+const FIRST_PORT: u16 = 10_000;
+
+/// Instances that serve at this moment. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Living(Arc<Mutex<BTreeMap<Id, Listing>>>);
+
+/// Number of an instance, in the order of their starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Id(u16);
+
+#[derive(Clone, Copy)]
+struct Listing {
+    service: &'static str,
+    address: Ipv4Addr,
+    is_tagged: bool,
+    /// True while a request that adds or removes it is in progress.
+    is_changing: bool,
+}
+
+/// Right answers to a lookup.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Expected {
+    /// Addresses that it must have.
+    pub(super) required: BTreeSet<Ipv4Addr>,
+    /// Addresses that it may have.
+    pub(super) allowed: BTreeSet<Ipv4Addr>,
+}
+
+impl Living {
+    pub(super) fn expected(&self, service: &str, by_tag: bool) -> Expected {
+        let is_wanted = |listing: &&Listing| listing.service == service && (listing.is_tagged || !by_tag);
+        let mut expected = Expected::default();
+        for listing in self.0.lock().values().filter(is_wanted) {
+            expected.allowed.insert(listing.address);
+            expected.required.extend((!listing.is_changing).then_some(listing.address));
+        }
+        expected
+    }
+
+    fn set(&self, id: Id, listing: Listing, is_living: bool) {
+        let mut all = self.0.lock();
+        if is_living {
+            all.insert(id, listing)
+        } else {
+            all.remove(&id)
+        };
+    }
+
+    /// Runs a request after which an instance counts as living, or no longer. Meanwhile both are right.
+    fn change(
+        &self,
+        id: Id,
+        listing: Listing,
+        is_living: bool,
+        request: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.set(id, Listing { is_changing: true, ..listing }, true);
+        request()?;
+        self.set(id, listing, is_living);
+        Ok(())
+    }
+}
+
+/// Instances that haven't ended for good.
+#[derive(Default)]
+pub(super) struct Instances {
+    programs: BTreeMap<Id, Program>,
+    started: u16,
+    pub(super) living: Living,
+}
+
+struct Program {
+    listing: Listing,
+    name: String,
+    host: &'static str,
+    version: String,
+    server: Instance,
+    sidecar: Option<Process>,
+}
+
+impl Instances {
+    /// Starts an instance, and registers it at its host's agent.
+    pub(super) fn start(
+        &mut self,
+        fleet: &mut Fleet,
+        service: &'static str,
+        host: &'static str,
+        version: &str,
+    ) -> Result<Id, Failure> {
+        self.started += 1;
+        let (number, id) = (self.started, Id(self.started));
+        let [high, low] = number.to_be_bytes();
+        let address =
+            if service == MESH_SERVICE { fleet.site.address(host) } else { Ipv4Addr::new(10, 78, high, low) };
+        let runtime = &fleet.runtimes[host];
+        let started = runtime.spawn(Instance::start_at((Ipv4Addr::LOCALHOST, FIRST_PORT + number).into()));
+        let server = runtime.block_on(started).map_err(io::Error::other)??;
+        // A hold takes a tag that only two instances share for a role, such as `primary`, and doesn't revive it.
+        let is_tagged = number.is_multiple_of(2) && !["db", MESH_SERVICE].contains(&service);
+        let listing = Listing { service, address, is_tagged, is_changing: false };
+        let name = format!("{service}-{number}");
+        self.programs
+            .insert(id, Program { listing, name, host, version: version.to_owned(), server, sidecar: None });
+        self.announce(fleet, id)?;
+        Ok(id)
+    }
+
+    /// Starts the instances of a host again, as after a boot.
+    pub(super) fn boot(&mut self, fleet: &mut Fleet, ids: &[Id]) -> Result<(), Failure> {
+        // The agent may list each of them again before it is registered.
+        self.set(ids, InstanceState::Up);
+        ids.iter().try_for_each(|id| self.announce(fleet, *id))
+    }
+
+    fn announce(&mut self, fleet: &mut Fleet, id: Id) -> Result<(), Failure> {
+        let program = self.programs.get_mut(&id).expect("it hasn't ended");
+        let register = || fleet.put(program.host, "/v1/agent/service/register", &program.registration());
+        self.living.change(id, program.listing, true, register)?;
+        if program.listing.service == MESH_SERVICE && fleet.is_spine() {
+            program.sidecar = Some(fleet.start_sidecar(program.host, &program.name, "")?);
+        }
+        Ok(())
+    }
+
+    /// Sets the behaviour of instances. Only those that are up count as living.
+    pub(super) fn set(&self, ids: &[Id], state: InstanceState) {
+        for id in ids {
+            let program = &self.programs[id];
+            program.server.set(state);
+            self.living.set(*id, program.listing, state == InstanceState::Up);
+        }
+    }
+
+    /// Stops instances together with their sidecars, until the next [`boot`](Self::boot).
+    pub(super) fn halt(&mut self, ids: &[Id]) {
+        self.set(ids, InstanceState::Stopped);
+        for id in ids {
+            self.programs.get_mut(id).expect("it hasn't ended").sidecar = None;
+        }
+    }
+
+    /// Ends instances for good, and leaves them registered.
+    pub(super) fn kill(&mut self, ids: &[Id]) {
+        self.halt(ids);
+        self.programs.retain(|id, _| !ids.contains(id));
+    }
+
+    /// Deregisters instances with their sidecars. They go on running, but no longer count as living.
+    pub(super) fn deregister(&self, fleet: &Fleet, ids: &[Id]) -> Result<(), Failure> {
+        for id in ids {
+            let Program { name, host, sidecar, listing, .. } = &self.programs[id];
+            let remove =
+                |name: &str| fleet.put(host, &format!("/v1/agent/service/deregister/{name}"), &Value::Null);
+            if sidecar.is_some() {
+                remove(&format!("{name}-sidecar-proxy"))?;
+            }
+            self.living.change(*id, *listing, false, || remove(name))?;
+        }
+        Ok(())
+    }
+
+    /// Begins or ends a maintenance, during which an instance doesn't count as living.
+    pub(super) fn set_maintenance(&self, fleet: &Fleet, id: Id, is_enabled: bool) -> Result<(), Failure> {
+        let Program { name, host, listing, .. } = &self.programs[&id];
+        let path = format!("/v1/agent/service/maintenance/{name}?enable={is_enabled}");
+        self.living.change(id, *listing, !is_enabled, || fleet.put(host, &path, &Value::Null))
+    }
+
+    pub(super) fn of_service(&self, service: &str) -> Vec<Id> {
+        self.matching(|program| program.listing.service == service)
+    }
+
+    pub(super) fn on_hosts(&self, hosts: &[&str]) -> Vec<Id> {
+        self.matching(|program| hosts.contains(&program.host))
+    }
+
+    pub(super) fn host_of(&self, id: Id) -> &'static str {
+        self.programs[&id].host
+    }
+
+    fn matching(&self, is_wanted: impl Fn(&Program) -> bool) -> Vec<Id> {
+        self.programs.iter().filter(|(_, program)| is_wanted(program)).map(|(id, _)| *id).collect()
+    }
+}
+
+impl Program {
+    fn registration(&self) -> Value {
+        let Listing { service, address, is_tagged, .. } = self.listing;
+        json!({
+            "ID": self.name,
+            "Name": service,
+            "Address": address,
+            "Port": self.server.address().port(),
+            "Tags": Vec::from_iter(is_tagged.then_some(TAG)),
+            "Meta": { "version": self.version },
+            "Check": {
+                "HTTP": format!("http://{}/", self.server.address()),
+                "Interval": format!("{CHECK_INTERVAL:?}"),
+                "Timeout": format!("{CHECK_TIMEOUT:?}"),
+                "DeregisterCriticalServiceAfter": "1m",
+            },
+        })
+    }
+}

@@ -1,0 +1,274 @@
+//! One trial: starts the fleet and its instances, and plays one event after the other.
+
+use std::{fs::File, io, path::Path, thread, time::Duration};
+
+use rand::{
+    RngExt, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
+use rustix::process::Signal;
+use serde_json::json;
+use spine_testbed::{process::Process, wait};
+
+use super::{
+    callers::{Callers, UPSTREAM_PORT},
+    fleet::{CALLING_HOST, Fleet, HOSTS, SERVERS},
+    instances::{Id, Instances, MESH_SERVICE},
+    record::{Trial, TrialRecord},
+    week::Event,
+};
+use crate::{
+    history::InstanceState,
+    site::{PATIENCE, cluster::Failure},
+    trials,
+};
+
+/// Services outside the mesh, with their numbers of instances. The job has some only while it runs.
+const SERVICES: [(&str, usize); 5] = [("shop", 24), ("search", 18), ("cart", 15), ("db", 3), ("job", 0)];
+/// Shortest time for which the effect of an event is watched. A lookup may be right at first, and wrong later.
+const WATCHED: Duration = Duration::from_secs(8);
+/// The same for hosts that are gone: their lease of 30 s, and the time after its end.
+const WATCHED_PAST_LEASE: Duration = Duration::from_secs(36);
+/// Shortest time for which instances that come up are watched.
+const WATCHED_AT_START: Duration = Duration::from_secs(2);
+/// Further time for which wrong lookups are watched. It exceeds the checker's bounds, so that an answer that stays wrong
+/// breaks them.
+const PROLONGED: Duration = Duration::from_secs(if cfg!(debug_assertions) { 16 } else { 10 });
+/// Time between the deregistration of an instance and its end.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// Plays events, or else the week of the seed, and writes the record to `directory`. Needs a process in its own
+/// namespaces.
+///
+/// # Errors
+/// The trial could not be carried out, or a server or an agent has crashed.
+pub fn run(trial: Trial, events: &[Event], directory: &Path) -> io::Result<()> {
+    let events = if events.is_empty() { Event::week(trial.seed) } else { events.to_vec() };
+    let record = play(trial, &events, directory).map_err(io::Error::other)?;
+    trials::write(directory, &record)
+}
+
+fn play(trial: Trial, events: &[Event], directory: &Path) -> Result<TrialRecord, Failure> {
+    let mut week = Week::begin(trial, directory)?;
+    let mut record = TrialRecord { trial, events: Vec::new() };
+    for &event in events {
+        week.fleet.site.note(&format!("\n## {event:?}"))?;
+        week.callers.note(&format!("## {event:?}"));
+        week.play(event)?;
+        record.events.push(week.callers.take(event));
+        if let Some(failure) = week.fleet.site.unexpected_failures()?.pop() {
+            return Err(failure.into());
+        }
+    }
+    drop((week.instances, week.caller_sidecar));
+    week.fleet.end()?;
+    Ok(record)
+}
+
+/// Trial in progress.
+struct Week {
+    fleet: Fleet,
+    instances: Instances,
+    callers: Callers,
+    caller_sidecar: Option<Process>,
+    /// Number of the version that the mesh's service has.
+    version: usize,
+    rng: StdRng,
+}
+
+impl Week {
+    fn begin(trial: Trial, directory: &Path) -> Result<Self, Failure> {
+        let (fleet, instances) = (Fleet::start(trial, directory)?, Instances::default());
+        let services: Vec<_> = SERVICES.iter().map(|(name, _)| *name).chain([MESH_SERVICE]).collect();
+        let log = File::create(directory.join("wrong-answers.log"))?;
+        let callers = Callers::start(&fleet, &instances.living, &services, log)?;
+        let rng = StdRng::seed_from_u64(trial.seed);
+        let mut week = Self { fleet, instances, callers, caller_sidecar: None, version: 0, rng };
+        if week.fleet.is_spine() {
+            week.fleet.must(&format!("spine intention write web {MESH_SERVICE} --allow"))?;
+            week.fleet.must(&format!("spine split {MESH_SERVICE} v1=100 v2=0 --protocol http"))?;
+            week.fleet.put(CALLING_HOST, "/v1/agent/service/register", &json!({ "Name": "web" }))?;
+            let upstream = format!("--upstream {MESH_SERVICE}={UPSTREAM_PORT}");
+            week.caller_sidecar = Some(week.fleet.start_sidecar(CALLING_HOST, "web", &upstream)?);
+        }
+        week.start_next_version()?;
+        for (service, count) in SERVICES {
+            week.start(service, count)?;
+        }
+        if week.fleet.is_spine() {
+            week.fleet.await_sidecars(MESH_SERVICE, week.instances.of_service(MESH_SERVICE).len())?;
+        }
+        thread::sleep(WATCHED);
+        if !wait::until_true(PATIENCE, || week.callers.are_settled()) {
+            return Err("lookups are wrong before the first event: see wrong-answers.log".to_owned().into());
+        }
+        week.callers.take(Event::Deployment);
+        Ok(week)
+    }
+
+    fn play(&mut self, event: Event) -> Result<(), Failure> {
+        match event {
+            Event::Deployment | Event::DeploymentWithoutDeregistration => {
+                let old = self.instances.of_service("shop");
+                self.start("shop", old.len())?;
+                self.watch(WATCHED_AT_START);
+                return self.end(&old, event == Event::Deployment);
+            }
+            Event::ScaleIn | Event::ScaleInWithoutDeregistration => {
+                let surplus = self.choose("search", 12);
+                self.end(&surplus, event == Event::ScaleIn)?;
+                self.start("search", surplus.len())?;
+            }
+            Event::Drain => {
+                let chosen = self.choose("shop", 21);
+                self.instances.set_maintenance(&self.fleet, chosen[0], true)?;
+                self.disturb(&chosen[1..], InstanceState::Failing);
+                self.instances.set_maintenance(&self.fleet, chosen[0], false)?;
+            }
+            Event::BatchJob => {
+                let job = self.start("job", 20)?;
+                self.watch(WATCHED_AT_START);
+                return self.end(&job, false);
+            }
+            Event::Crash => {
+                let chosen = self.choose("db", 2);
+                self.disturb(&chosen, InstanceState::Stopped);
+            }
+            Event::Hang => {
+                let chosen = self.choose("cart", 10);
+                self.disturb(&chosen, InstanceState::Hung);
+            }
+            Event::Rollout | Event::Upgrade => return self.replace_version(event == Event::Rollout),
+            Event::AgentRestart => {
+                for host in HOSTS.sample(&mut self.rng, 2) {
+                    self.fleet.site.start_again(host)?;
+                }
+                self.watch(WATCHED);
+                return Ok(());
+            }
+            Event::Shutdown | Event::ZoneLoss => {
+                let zone = if self.rng.random() { &HOSTS[..3] } else { &HOSTS[3..] };
+                self.lose_hosts(zone, event == Event::Shutdown)?;
+            }
+            Event::PowerLoss => {
+                let host = HOSTS[self.rng.random_range(..HOSTS.len())];
+                self.lose_hosts(&[host], false)?;
+            }
+            Event::ServerDies | Event::ServerHangs | Event::ServerCutOff => self.lose_leader(event)?,
+            Event::HostsCutOff => {
+                let mut hosts = HOSTS;
+                hosts.shuffle(&mut self.rng);
+                hosts[0] = CALLING_HOST;
+                self.fleet.cut(&hosts, &SERVERS);
+                thread::sleep(WATCHED_PAST_LEASE + WATCHED);
+                self.fleet.site.matrix().heal();
+            }
+        }
+        self.watch(WATCHED_AT_START);
+        Ok(())
+    }
+
+    /// Lets the callers count for at least this time, and longer while they get wrong answers.
+    fn watch(&self, shortest: Duration) {
+        thread::sleep(shortest);
+        wait::until_true(PROLONGED, || self.callers.are_settled());
+    }
+
+    /// Starts instances, on one host after the other.
+    fn start(&mut self, service: &'static str, count: usize) -> Result<Vec<Id>, Failure> {
+        let mut hosts = HOSTS;
+        hosts.shuffle(&mut self.rng);
+        let hosts = hosts.into_iter().cycle().take(count);
+        hosts.map(|host| self.instances.start(&mut self.fleet, service, host, "v1")).collect()
+    }
+
+    fn choose(&mut self, service: &str, count: usize) -> Vec<Id> {
+        self.instances.of_service(service).sample(&mut self.rng, count).copied().collect()
+    }
+
+    /// Ends instances for good, and watches the effect.
+    fn end(&mut self, ids: &[Id], deregisters: bool) -> Result<(), Failure> {
+        if deregisters {
+            self.instances.deregister(&self.fleet, ids)?;
+            thread::sleep(GRACE);
+        }
+        self.instances.kill(ids);
+        self.watch(WATCHED);
+        Ok(())
+    }
+
+    /// Puts instances into a bad state for as long as its effect is watched.
+    fn disturb(&self, ids: &[Id], state: InstanceState) {
+        self.instances.set(ids, state);
+        self.watch(WATCHED);
+        self.instances.set(ids, InstanceState::Up);
+    }
+
+    /// Starts the next version of the mesh's service, on three hosts that have none of its instances.
+    fn start_next_version(&mut self) -> Result<(), Failure> {
+        self.version += 1;
+        let old = self.instances.of_service(MESH_SERVICE);
+        let taken: Vec<_> = old.into_iter().map(|id| self.instances.host_of(id)).collect();
+        let free: Vec<_> = HOSTS.into_iter().filter(|host| !taken.contains(host)).collect();
+        for host in free.sample(&mut self.rng, 3) {
+            self.instances.start(&mut self.fleet, MESH_SERVICE, host, &format!("v{}", self.version))?;
+        }
+        Ok(())
+    }
+
+    fn replace_version(&mut self, rolls_out: bool) -> Result<(), Failure> {
+        let old = self.instances.of_service(MESH_SERVICE);
+        self.start_next_version()?;
+        if self.fleet.is_spine() {
+            self.fleet.await_sidecars(MESH_SERVICE, 2 * old.len())?;
+        }
+        self.watch(WATCHED_AT_START);
+        if rolls_out && self.fleet.is_spine() {
+            self.fleet.must(&format!("spine rollout {MESH_SERVICE} --to v{} --every 1s", self.version))?;
+        }
+        self.end(&old, true)
+    }
+
+    /// Takes hosts down for longer than their leases, and boots them again.
+    fn lose_hosts(&mut self, hosts: &[&'static str], is_orderly: bool) -> Result<(), Failure> {
+        let ids = self.instances.on_hosts(hosts);
+        if !is_orderly {
+            self.fleet.isolate(hosts);
+        }
+        self.instances.halt(&ids);
+        if is_orderly {
+            self.fleet.site.shut_down(hosts)?;
+            self.fleet.isolate(hosts);
+        } else {
+            hosts.iter().try_for_each(|host| self.fleet.site.kill(host))?;
+        }
+        self.watch(WATCHED_PAST_LEASE);
+        self.fleet.site.matrix().heal();
+        hosts.iter().try_for_each(|host| self.fleet.site.start_again(host))?;
+        self.instances.boot(&mut self.fleet, &ids)?;
+        if self.fleet.is_spine() {
+            self.fleet.await_sidecars(MESH_SERVICE, self.instances.of_service(MESH_SERVICE).len())?;
+        }
+        Ok(())
+    }
+
+    fn lose_leader(&mut self, event: Event) -> Result<(), Failure> {
+        let leader = self.fleet.leader()?;
+        self.callers
+            .use_server(SERVERS.into_iter().find(|server| *server != leader).expect("there are three"));
+        match event {
+            Event::ServerDies => self.fleet.site.kill(leader)?,
+            Event::ServerHangs => self.fleet.site.process(leader).signal(Signal::STOP)?,
+            _ => self.fleet.isolate(&[leader]),
+        }
+        let chosen = self.choose("db", 1);
+        self.disturb(&chosen, InstanceState::Stopped);
+        match event {
+            Event::ServerDies => self.fleet.site.start_again(leader)?,
+            Event::ServerHangs => self.fleet.site.process(leader).signal(Signal::CONT)?,
+            _ => self.fleet.site.matrix().heal(),
+        }
+        self.fleet.await_listed(leader)
+    }
+}
