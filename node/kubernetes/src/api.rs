@@ -4,9 +4,9 @@ mod kubeconfig;
 mod plugin;
 mod session;
 
-use std::{error::Error as _, iter, mem, sync::Arc};
+use std::{error::Error as _, iter, mem, sync::Arc, time::Duration};
 
-use reqwest::{Response, StatusCode};
+use reqwest::{Response, StatusCode, header::RETRY_AFTER};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -138,8 +138,17 @@ impl Api {
             Ok(response) if response.status().is_success() => return Ok(response),
             Ok(response) => {
                 let status = response.status();
+                let seconds =
+                    response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
                 let body = body_of(response, path).await.unwrap_or_default();
-                refusal(path, status, &serde_json::from_slice(&body).unwrap_or_default())
+                match refusal(path, status, &serde_json::from_slice(&body).unwrap_or_default()) {
+                    Error::Unavailable(reason)
+                        if status == StatusCode::TOO_MANY_REQUESTS || seconds.is_some() =>
+                    {
+                        Error::Overloaded(reason, seconds.map(Duration::from_secs))
+                    }
+                    error => error,
+                }
             }
             Err(error) => failure(path, &error),
         };

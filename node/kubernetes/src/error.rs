@@ -15,6 +15,9 @@ pub enum Error {
     /// Kubernetes gave no usable answer.
     #[error("no answer from Kubernetes for {0}")]
     Unavailable(String),
+    /// Kubernetes has too much to do, and may have said for how long to wait.
+    #[error("no answer from Kubernetes for {0}")]
+    Overloaded(String, Option<std::time::Duration>),
     /// Kubernetes no longer has the changes after a version. A new list is needed.
     #[error("Kubernetes no longer has the changes since the last list")]
     Expired,
@@ -42,7 +45,9 @@ impl Error {
     pub(crate) fn is_lasting(&self) -> bool {
         match self {
             Self::Config(_) | Self::Forbidden(_) | Self::NodeTaken(_) => true,
-            Self::Unavailable(_) | Self::Expired | Self::LockLost | Self::Unmet(_) => false,
+            Self::Unavailable(_) | Self::Overloaded(..) | Self::Expired | Self::LockLost | Self::Unmet(_) => {
+                false
+            }
             Self::Spine(spine_client::Error::Refused(refusal)) => !refusal.retry,
             Self::Spine(error) => matches!(error, spine_client::Error::Config(_)),
         }

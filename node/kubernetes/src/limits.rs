@@ -6,3 +6,5 @@ pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 pub const REPORTED_PROBLEMS_MAX: usize = 200;
 /// Greatest length of one problem in a report, in characters.
 pub const PROBLEM_CHARS_MAX: usize = 400;
+/// Services without pods that a report names. Further ones keep their names only until another replica takes over.
+pub const REPORTED_IDLE_MAX: usize = 1_000;

@@ -17,6 +17,8 @@ use crate::{
 const RELIST_INTERVAL: Duration = Duration::from_mins(5);
 /// Pause after a failure, and least time between the starts of two watches.
 const PAUSE: Duration = Duration::from_secs(2);
+/// Longest pause that an overloaded API server gets.
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lists {
@@ -30,18 +32,20 @@ pub(crate) struct List<T> {
     pub(crate) objects: BTreeMap<ObjectKey, T>,
     /// `None` before the first result.
     contact: Option<Result<()>>,
+    /// True once it has been complete and followed.
+    is_known: bool,
 }
 
 impl<T> Default for List<T> {
     fn default() -> Self {
-        Self { objects: BTreeMap::new(), contact: None }
+        Self { objects: BTreeMap::new(), contact: None, is_known: false }
     }
 }
 
 impl<T: Object> List<T> {
     pub(crate) fn complete(objects: Vec<T>) -> Self {
         let objects = objects.into_iter().map(|object| (object.metadata().key(), object)).collect();
-        Self { objects, contact: Some(Ok(())) }
+        Self { objects, contact: Some(Ok(())), is_known: true }
     }
 
     /// Returns true if a field that the sync reads has changed.
@@ -79,11 +83,18 @@ impl Lists {
         .0
     }
 
-    /// True if all are complete and followed, false before their first results. Otherwise the error of one.
+    /// True if all are complete and followed, false before their first results. Otherwise the error of one. Nodes seldom
+    /// change, so the last ones serve: their failure must not keep dead pods listed.
     pub(crate) fn are_current(&self) -> Result<bool> {
-        let contacts = [&self.services.contact, &self.slices.contact, &self.nodes.contact];
+        let nodes = if self.nodes.is_known { &Some(Ok(())) } else { &self.nodes.contact };
+        let contacts = [&self.services.contact, &self.slices.contact, nodes];
         contacts.into_iter().flatten().try_for_each(Clone::clone)?;
         Ok(contacts.into_iter().all(Option::is_some))
+    }
+
+    /// Reason for which the nodes aren't followed now.
+    pub(crate) fn nodes_error(&self) -> Option<&Error> {
+        self.nodes.contact.as_ref()?.as_ref().err()
     }
 }
 
@@ -95,22 +106,72 @@ struct Follower<'a, T> {
     list_in: fn(&mut Lists) -> &mut List<T>,
 }
 
+/// Position from which a watch begins or resumes, without a new list.
+struct Position<T> {
+    version: String,
+    listed: Instant,
+    /// Objects of a list that doesn't count yet. A credential may list and not watch.
+    unused: Option<Vec<T>>,
+}
+
 impl<T: Object> Follower<'_, T> {
     async fn run(self) -> Infallible {
         let mut has_expired = false;
+        let mut position = None;
+        let mut pause = PAUSE;
         loop {
-            let result = self.list_and_watch().await;
+            let result = self.follow(&mut position).await;
             // One expiry is routine. If each watch expires, the list isn't followed.
             let is_routine = result == Err(Error::Expired) && !has_expired;
             has_expired = result == Err(Error::Expired);
+            // A list is what costs an API server most. After other failures, it may have been restored.
+            if !matches!(result, Err(Error::Overloaded(..))) {
+                position = None;
+            }
+            pause = match result {
+                Err(Error::Overloaded(_, asked)) => asked.unwrap_or(2 * pause).clamp(PAUSE, PAUSE_MAX),
+                Ok(()) | Err(_) => PAUSE,
+            };
             if let Some(error) = result.err().filter(|_| !is_routine) {
                 self.lists.send_modify(|lists| (self.list_in)(lists).contact = Some(Err(error)));
-                sleep(PAUSE).await;
+                sleep(pause).await;
             }
         }
     }
 
-    async fn list_and_watch(&self) -> Result<()> {
+    /// Watches from a position, or from a new list, until the next list is due.
+    async fn follow(&self, position: &mut Option<Position<T>>) -> Result<()> {
+        let position = match position {
+            Some(position) => position,
+            None => position.insert(self.list().await?),
+        };
+        loop {
+            let earliest_next = Instant::now() + PAUSE;
+            let mut watch = self.api.watch::<T>(position.version.clone()).await?;
+            self.lists.send_if_modified(|lists| {
+                let list = (self.list_in)(lists);
+                let is_news = position.unused.is_some() || list.contact != Some(Ok(()));
+                match position.unused.take() {
+                    Some(objects) => *list = List::complete(objects),
+                    None => list.contact = Some(Ok(())),
+                }
+                is_news
+            });
+            while let Some(changes) = watch.next().await? {
+                position.version.clone_from(&watch.version);
+                self.lists.send_if_modified(|lists| {
+                    let list = (self.list_in)(lists);
+                    changes.into_iter().fold(false, |differs, change| list.apply(change) | differs)
+                });
+            }
+            sleep_until(earliest_next).await;
+            if position.listed.elapsed() >= RELIST_INTERVAL {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn list(&self) -> Result<Position<T>> {
         let listing = self.api.list::<T>().await?;
         if self.api.cluster_uid().await? != self.uid {
             return Err(Error::Config(
@@ -118,21 +179,6 @@ impl<T: Object> Follower<'_, T> {
                  `spine sync remove` if the former one is gone".into(),
             ));
         }
-        // A credential may list and not watch, so the list counts only once its watch is open.
-        let mut watch = self.api.watch::<T>(listing.version).await?;
-        self.lists.send_modify(|lists| *(self.list_in)(lists) = List::complete(listing.objects));
-        let listed = Instant::now();
-        while listed.elapsed() < RELIST_INTERVAL {
-            let earliest_next = Instant::now() + PAUSE;
-            while let Some(changes) = watch.next().await? {
-                self.lists.send_if_modified(|lists| {
-                    let list = (self.list_in)(lists);
-                    changes.into_iter().fold(false, |differs, change| list.apply(change) | differs)
-                });
-            }
-            sleep_until(earliest_next).await;
-            watch = self.api.watch::<T>(watch.version).await?;
-        }
-        Ok(())
+        Ok(Position { version: listing.version, listed: Instant::now(), unused: Some(listing.objects) })
     }
 }

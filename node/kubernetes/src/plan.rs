@@ -18,7 +18,7 @@ use spine_client::proto as v1;
 
 pub(crate) use self::names::{Claim, Neighbours};
 use self::{
-    form::Form,
+    form::{Form, default_name},
     instances::Facts,
     names::{Names, Verdict},
 };
@@ -84,6 +84,8 @@ pub(crate) struct Plan {
     pub(crate) questions: BTreeSet<Claim>,
     /// Replaces [`Memory::samples`].
     pub(crate) samples: BTreeMap<ObjectKey, v1::Service>,
+    /// Replaces [`Memory::idle`].
+    pub(crate) idle: BTreeSet<String>,
 }
 
 /// Knowledge from earlier plans. A new process has none, and changes no row because of that.
@@ -92,6 +94,9 @@ pub(crate) struct Memory {
     pub(crate) neighbours: Neighbours,
     /// An instance in the last good form of each Service that needs one, for the times in which it has no pods.
     pub(crate) samples: BTreeMap<ObjectKey, v1::Service>,
+    /// Services that have had instances under their default name, and have no pods now, as `NAMESPACE/NAME`. They keep
+    /// that name. The report has them, so that the next replica knows them too.
+    pub(crate) idle: BTreeSet<String>,
 }
 
 /// The lists must be complete: a row without an object in them is removed.
@@ -113,14 +118,21 @@ pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, memory: &Mem
         })
         .collect();
     let claims = selected.iter().filter_map(|(_, service, form)| Some((*service, form.as_ref().ok()?)));
-    let names = Names::new(settings, claims, rows, &memory.neighbours);
+    let names = Names::new(settings, claims, rows, memory);
     let (mut plan, mut wanted) = (Plan::default(), Rows::new());
     for (key, service, form) in &selected {
         let slices = slices.get(key).map_or(&[][..], Vec::as_slice);
         let present = present.get(key).map_or(&[][..], Vec::as_slice);
         let sample = present.first().map(|row| &row.service).or(memory.samples.get(key));
         let facts = Facts { service, slices, nodes: &lists.nodes.objects, present, sample };
-        wanted.extend(plan.rows_of(&facts, form.as_ref(), &names));
+        let rows = plan.rows_of(&facts, form.as_ref(), &names);
+        let has_default_name =
+            |row: &&Row| row.service.name.eq_ignore_ascii_case(&default_name(&service.metadata));
+        if rows.is_empty() && (present.iter().any(has_default_name) || memory.idle.contains(&key.to_string()))
+        {
+            plan.idle.insert(key.to_string());
+        }
+        wanted.extend(rows);
     }
     let selected: BTreeSet<_> = selected.iter().map(|(key, ..)| *key).collect();
     for key in
@@ -133,6 +145,10 @@ pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, memory: &Mem
             let key = ObjectKey { namespace: namespace.clone(), name: "*".into() };
             plan.problems.insert(key, "this namespace has no Service; check --namespaces".into());
         }
+    }
+    if let Some(error) = lists.nodes_error() {
+        let key = ObjectKey { namespace: "*".into(), name: "*".into() };
+        plan.problems.insert(key, format!("{error} (the nodes are those that were last known)"));
     }
     plan.writes = writes(rows, wanted);
     plan
@@ -183,6 +199,14 @@ impl Plan {
             }
         }
     }
+}
+
+/// Writes that take the pods out of lookups, after Kubernetes was away for too long. Other pods may have their addresses
+/// by now. No pod can take that of a load balancer, of a node, or of an endpoint that was written by hand.
+pub(crate) fn without_pods(rows: &Rows) -> Vec<Write> {
+    let listed = rows.iter().filter(|(_, row)| row.readiness.is_none_or(|state| state == Readiness::Ready));
+    let pods = listed.filter(|(_, row)| row.service.meta.contains_key(instances::POD_NAME));
+    pods.map(|(id, _)| Write::Check(id.clone(), Readiness::Unknown)).collect()
 }
 
 fn writes(rows: &Rows, wanted: Rows) -> Vec<Write> {

@@ -30,6 +30,8 @@ pub(crate) struct Row {
 /// State of an instance in Kubernetes, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Readiness {
+    /// Kubernetes has been away for too long.
+    Unknown,
     Terminating,
     NotReady,
     Ready,
@@ -38,6 +40,7 @@ pub(crate) enum Readiness {
 impl Readiness {
     pub(crate) fn output(self) -> &'static str {
         match self {
+            Self::Unknown => "unknown, because Kubernetes' API has been away for too long",
             Self::Terminating => "terminating in Kubernetes",
             Self::NotReady => "not ready in Kubernetes",
             Self::Ready => "ready in Kubernetes",
@@ -46,13 +49,13 @@ impl Readiness {
 
     pub(crate) fn status(self) -> v1::Status {
         match self {
-            Self::Terminating | Self::NotReady => v1::Status::Critical,
+            Self::Unknown | Self::Terminating | Self::NotReady => v1::Status::Critical,
             Self::Ready => v1::Status::Passing,
         }
     }
 
     fn of(check: &v1::Check) -> Option<Self> {
-        let all = [Self::Terminating, Self::NotReady, Self::Ready];
+        let all = [Self::Unknown, Self::Terminating, Self::NotReady, Self::Ready];
         all.into_iter().find(|state| state.status() == check.status() && state.output() == check.output)
     }
 }

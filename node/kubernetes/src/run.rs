@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use self::term::Term;
 use crate::{
-    Error, Location, Problem, Result, Settings,
+    Error, Location, Problem, Report, Result, Settings,
     api::Api,
     lists::Lists,
     plan::{Claim, Memory, Neighbours, Plan, Write, plan},
@@ -111,8 +111,9 @@ pub async fn preview(client: &Client, location: Location, settings: &Settings) -
     let stored = StoredNode::read(client, &settings.name.node()).await?;
     check_owner(&stored, settings, &uid)?;
     let lists = watch::Sender::new(Lists::read(&api).await?).subscribe();
+    let idle = Report::read(client, &settings.name).await.unwrap_or_default().idle;
     let Plan { writes, problems, .. } =
-        decide(client, &lists, &stored.rows, settings, &mut Memory::default()).await?;
+        decide(client, &lists, &stored.rows, settings, &mut Memory { idle, ..Memory::default() }).await?;
     let problems = problems.into_iter().map(|(key, reason)| Problem { service: key.to_string(), reason });
     Ok(Preview {
         changes: writes.iter().map(|write| describe(write, &stored.rows)).collect(),
@@ -165,6 +166,7 @@ async fn decide(
         memory.neighbours.retain(|_, others| others.is_some());
     }
     memory.samples = std::mem::take(&mut planned.samples);
+    memory.idle = std::mem::take(&mut planned.idle);
     Ok(planned)
 }
 

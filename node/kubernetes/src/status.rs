@@ -1,7 +1,7 @@
 //! The report that a running sync stores in a key, and the operator's view of all syncs.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -10,7 +10,7 @@ use spine_client::{Client, KeyRange, proto as v1};
 
 use crate::{
     Error, Result, SyncName,
-    limits::{PROBLEM_CHARS_MAX, REPORTED_PROBLEMS_MAX},
+    limits::{PROBLEM_CHARS_MAX, REPORTED_IDLE_MAX, REPORTED_PROBLEMS_MAX},
     objects::ObjectKey,
     rows::StoredNode,
     settings::KEY_PREFIX,
@@ -35,6 +35,9 @@ pub struct Report {
     pub problems: Vec<Problem>,
     /// Number of all such Services.
     pub problems_total: u64,
+    /// The first Services that keep their names while they have no pods, as `NAMESPACE/NAME`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub idle: BTreeSet<String>,
 }
 
 /// Service that isn't copied as it asks.
@@ -61,10 +64,19 @@ impl Report {
     pub(crate) fn set_problems(&mut self, problems: &BTreeMap<ObjectKey, String>) {
         let problem = |(key, reason): (&ObjectKey, &String)| Problem {
             service: key.to_string(),
-            reason: reason.chars().take(PROBLEM_CHARS_MAX).collect(),
+            // JSON takes six bytes for a control character.
+            reason: reason
+                .chars()
+                .take(PROBLEM_CHARS_MAX)
+                .map(|it| if it.is_control() { ' ' } else { it })
+                .collect(),
         };
         self.problems = problems.iter().take(REPORTED_PROBLEMS_MAX).map(problem).collect();
         self.problems_total = problems.len() as u64;
+    }
+
+    pub(crate) fn set_idle(&mut self, idle: &BTreeSet<String>) {
+        self.idle = idle.iter().take(REPORTED_IDLE_MAX).cloned().collect();
     }
 
     /// The stored report of a sync, or an empty one.
@@ -159,10 +171,12 @@ mod tests {
     #[test]
     fn the_largest_report_fits_a_key() {
         let key = |number: usize| ObjectKey { namespace: "n".repeat(63), name: format!("{number:63}") };
-        let problem = |number| (key(number), "\u{1}".repeat(limits::PROBLEM_CHARS_MAX + 1));
+        let problem =
+            |number: usize| (key(number), ["\u{1}", "𝄞"][number % 2].repeat(limits::PROBLEM_CHARS_MAX + 1));
         let mut report = Report::default();
         report.set_problems(&(0..=limits::REPORTED_PROBLEMS_MAX).map(problem).collect());
-        assert_eq!((report.problems.len(), report.problems_total), (200, 201));
+        report.set_idle(&(0..=limits::REPORTED_IDLE_MAX).map(|number| key(number).to_string()).collect());
+        assert_eq!((report.problems.len(), report.problems_total, report.idle.len()), (200, 201, 1_000));
         assert!(serde_json::to_vec(&report).unwrap().len() < VALUE_BYTES_MAX);
     }
 }

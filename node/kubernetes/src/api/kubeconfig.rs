@@ -46,6 +46,16 @@ pub(super) struct Cluster {
     pub(super) insecure_skip_tls_verify: bool,
     pub(super) tls_server_name: Option<String>,
     pub(super) proxy_url: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) extensions: Vec<Extension>,
+}
+
+/// Settings of a cluster for another program.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Extension {
+    pub(super) name: String,
+    pub(super) extension: Value,
 }
 
 #[derive(Clone, Default, Deserialize)]

@@ -16,6 +16,8 @@ use crate::{Error, Result, objects::or_default, status::now_ms};
 
 /// Time that a plugin gets. One that waits for a person takes longer.
 const RUN_TIME: Duration = Duration::from_mins(1);
+/// Extension of a kubeconfig's cluster that has its settings for plugins.
+const EXEC_EXTENSION: &str = "client.authentication.k8s.io/exec";
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -78,7 +80,15 @@ impl Plugin {
     async fn output(&self, cluster: &Cluster) -> Result<Vec<u8>, String> {
         let mut request = json!({ "apiVersion": self.api_version, "kind": "ExecCredential", "spec": { "interactive": false } });
         if self.provide_cluster_info {
-            request["spec"]["cluster"] = json!({ "server": cluster.server, "certificate-authority-data": cluster.certificate_authority_data });
+            let settings = cluster.extensions.iter().find(|extension| extension.name == EXEC_EXTENSION);
+            request["spec"]["cluster"] = json!({
+                "server": cluster.server,
+                "certificate-authority-data": cluster.certificate_authority_data,
+                "tls-server-name": cluster.tls_server_name,
+                "insecure-skip-tls-verify": cluster.insecure_skip_tls_verify,
+                "proxy-url": cluster.proxy_url,
+                "config": settings.map(|settings| &settings.extension),
+            });
         }
         let mut child = Command::new(&self.command)
             .args(&self.args)

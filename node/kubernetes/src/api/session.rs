@@ -1,6 +1,6 @@
 //! Connections to an API server with one credential, for as long as that can be trusted to be the present one.
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{env, net::IpAddr, path::Path, sync::Once, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::{
@@ -125,6 +125,16 @@ fn connect_to(cluster: &Cluster) -> Result<(ClientBuilder, Url)> {
             // An IP address wouldn't be resolved, so the request would go there.
             if url.set_host(Some(&name)).is_err() || url.domain().is_none() {
                 return Err(invalid("a `tls-server-name` that is no host name, which is not supported"));
+            }
+            // A proxy would be asked for that name, and not for the server.
+            if ["HTTPS_PROXY", "https_proxy"]
+                .into_iter()
+                .any(|it| env::var_os(it).is_some_and(|it| !it.is_empty()))
+            {
+                static WARNING: Once = Once::new();
+                WARNING.call_once(|| {
+                    tracing::warn!("HTTPS_PROXY isn't used, because the kubeconfig has `tls-server-name`");
+                });
             }
             client.dns_resolver(ResolvesTo(host)).no_proxy()
         }

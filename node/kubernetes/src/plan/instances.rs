@@ -13,12 +13,12 @@ use spine_core::limits::META_PAIRS_MAX;
 
 use super::form::{Form, PORT_META, PortChoice};
 use crate::{
-    objects::{Endpoint, EndpointSlice, Node, ObjectKey, Port, Service},
+    objects::{Endpoint, EndpointSlice, Node, NodeAddress, ObjectKey, Port, Service},
     rows::{KUBERNETES, NAMESPACE, Readiness, Row, Rows, SOURCE, instance_id},
 };
 
 /// Metadata of an instance.
-const POD_NAME: &str = "external-k8s-ref-name";
+pub(super) const POD_NAME: &str = "external-k8s-ref-name";
 const NODE_NAME: &str = "external-k8s-node-name";
 const NO_ADDRESS: &str = "its load balancer has no address yet";
 
@@ -138,7 +138,13 @@ fn listeners<'a>(kind: &str, &Facts { service, slices, nodes, .. }: &Facts<'a>) 
     };
     let on_node = |(_, endpoint): (_, &'a Endpoint)| {
         let node = node_of(endpoint)?;
-        let of_kind = |kind| node.status.addresses.iter().find(|address| address.kind == kind);
+        // A node port is open only in the families of its Service.
+        let is_served = |address: &&NodeAddress| {
+            let family = if address.address.contains(':') { "IPv6" } else { "IPv4" };
+            spec.ip_families.is_empty() || spec.ip_families.iter().any(|served| served == family)
+        };
+        let of_kind =
+            |kind| node.status.addresses.iter().filter(is_served).find(|address| address.kind == kind);
         Some(Listener {
             address: &of_kind("ExternalIP").or_else(|| of_kind("InternalIP"))?.address,
             ports: numbered(&spec.ports, |port| port.on_nodes),

@@ -6,7 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::form::{Form, default_name};
+use super::{
+    Memory,
+    form::{Form, default_name},
+};
 use crate::{
     Settings,
     objects::{Metadata, Service},
@@ -33,7 +36,7 @@ pub(super) enum Verdict {
 
 pub(super) struct Names<'a> {
     settings: &'a Settings,
-    /// Namespaces that have rows with each name.
+    /// Namespaces that have rows with each name, or a Service that had some and has no pods now.
     holders: BTreeMap<String, BTreeSet<&'a str>>,
     /// Service that gets each name if nobody has rows with it: one that is allowed to have it, or else the oldest.
     first: BTreeMap<String, &'a Metadata>,
@@ -45,7 +48,7 @@ impl<'a> Names<'a> {
         settings: &'a Settings,
         claims: impl Iterator<Item = (&'a Service, &'a Form)>,
         rows: &'a Rows,
-        neighbours: &'a Neighbours,
+        memory: &'a Memory,
     ) -> Self {
         let mut holders: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for row in rows.values() {
@@ -58,12 +61,15 @@ impl<'a> Names<'a> {
         for (Service { metadata, .. }, form) in claims {
             let name = form.name.to_ascii_lowercase();
             let rank = |of: &'a Metadata| (!settings.allows(&of.namespace, &name), &of.creation_timestamp);
+            if name == default_name(metadata) && memory.idle.contains(&metadata.key().to_string()) {
+                holders.entry(name.clone()).or_default().insert(&metadata.namespace);
+            }
             let is_valid = name == default_name(metadata) || settings.allows(&metadata.namespace, &name);
             if is_valid && first.get(&name).is_none_or(|other| rank(metadata) < rank(other)) {
                 first.insert(name, metadata);
             }
         }
-        Self { settings, holders, first, neighbours }
+        Self { settings, holders, first, neighbours: &memory.neighbours }
     }
 
     pub(super) fn judge(&self, Service { metadata, .. }: &Service, name: &str) -> Verdict {

@@ -12,6 +12,7 @@ struct World {
     /// Names with instances on other nodes.
     foreign: Vec<&'static str>,
     samples: BTreeMap<ObjectKey, v1::Service>,
+    idle: BTreeSet<String>,
 }
 
 impl World {
@@ -25,6 +26,7 @@ impl World {
             settings,
             foreign: Vec::new(),
             samples: BTreeMap::new(),
+            idle: BTreeSet::new(),
         }
     }
 
@@ -40,7 +42,8 @@ impl World {
 
     fn plan(&self) -> Plan {
         let lists = Lists { services: self.list(), slices: self.list(), nodes: self.list() };
-        let mut memory = Memory { samples: self.samples.clone(), ..Memory::default() };
+        let mut memory =
+            Memory { samples: self.samples.clone(), idle: self.idle.clone(), ..Memory::default() };
         for claim in plan(&lists, &self.rows, &self.settings, &memory).questions {
             let others = self.foreign.contains(&claim.name.as_str()).then(|| "other instances".to_owned());
             memory.neighbours.insert(claim, others);
@@ -50,7 +53,8 @@ impl World {
 
     /// Carries a plan out, and returns a line for each instance and each problem.
     fn sync(&mut self) -> Vec<String> {
-        let Plan { writes, problems, samples, .. } = self.plan();
+        let Plan { writes, problems, samples, idle, .. } = self.plan();
+        self.idle = idle;
         self.samples = samples;
         for write in &writes {
             write.apply_to(&mut self.rows);
@@ -382,4 +386,35 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn a_service_keeps_its_name_while_it_has_no_pods() {
+    let mut world = api("ClusterIP");
+    let before = world.sync();
+    world.foreign.push("api-shop");
+    let pods = world.objects[1]["endpoints"].take();
+    assert_eq!(world.sync(), [""; 0]);
+    world.objects[1]["endpoints"] = pods;
+    assert_eq!(world.sync(), before);
+}
+
+#[test]
+fn only_pods_leave_while_kubernetes_is_away() {
+    let without = |mut world: World| {
+        world.sync();
+        without_pods(&world.rows).len()
+    };
+    assert_eq!([without(api("ClusterIP")), without(api("NodePort"))], [1, 0]);
+    let mut by_hand = api("ClusterIP");
+    by_hand.objects[1]["endpoints"] = json!([{ "addresses": ["192.0.2.7"] }]);
+    assert_eq!(without(by_hand), 0);
+}
+
+#[test]
+fn a_node_port_is_listed_in_a_family_of_its_service() {
+    let mut world = api("NodePort");
+    world.objects[0]["spec"]["ipFamilies"] = json!(["IPv4"]);
+    world.objects[3]["status"]["addresses"][1]["address"] = "2001:db8::1".into();
+    assert_eq!(world.sync()[1], "api-shop 10.0.9.1:30080 Ready");
 }

@@ -17,7 +17,7 @@ use crate::{
     Error, Report, Result, Settings,
     lists::Lists,
     objects::ObjectKey,
-    plan::Memory,
+    plan::{Memory, without_pods},
     rows::{CLUSTER_UID, KUBERNETES, NODE_CHECK, SOURCE, StoredNode},
     status::{REPORT_INTERVAL, now_ms},
     writer::Writer,
@@ -87,6 +87,7 @@ impl<'a> Term<'a> {
     /// Returns when the lock should be given up. `has_started` says that an earlier term has copied.
     pub(super) async fn run(&mut self, has_started: bool) -> Endless {
         self.report = Report::read(self.client, &self.settings.name).await?;
+        self.memory.idle.clone_from(&self.report.idle);
         loop {
             let Err(error) = self.follow(has_started).await;
             let is_transient = matches!(error, Error::Spine(_) | Error::Unmet(_)) && !error.is_lasting();
@@ -180,6 +181,7 @@ impl<'a> Term<'a> {
         }
         self.has_copied = true;
         self.report.set_problems(&self.problems);
+        self.report.set_idle(&self.memory.idle);
         let dead = self.writer.refusals.dead_but_listed(&planned.writes, &self.stored.rows);
         if let Some(first) = dead.first() {
             self.report.outage = format!(
@@ -261,7 +263,7 @@ impl<'a> Term<'a> {
         Ok(())
     }
 
-    /// Reports that Kubernetes can't be followed. The rows stay as they are.
+    /// Reports that Kubernetes can't be followed. The rows stay as they are, but pods only for the time of `--keep`.
     async fn endure(&mut self, error: Error) -> Result<()> {
         if self.outage_since.is_none() {
             warn!("{error}; the instances stay as they are");
@@ -269,6 +271,16 @@ impl<'a> Term<'a> {
         let since = *self.outage_since.get_or_insert_with(Instant::now);
         self.report.outage = error.to_string();
         self.store_report().await?;
+        // Just before the node's check would fail all instances. An earlier renewal would prolong the pods' time, if this
+        // replica died after it. A wrong setting may mean another cluster, of which nothing should stay.
+        let away = Duration::from_millis(now_ms().saturating_sub(self.report.contact_ms));
+        let is_overdue = self.settings.keep.is_some_and(|keep| away + 2 * TICK >= keep);
+        if is_overdue && self.stored.check.is_some() && !matches!(error, Error::Config(_)) {
+            self.writer.write(&without_pods(&self.stored.rows), &mut self.stored.rows).await?;
+            if without_pods(&self.stored.rows).is_empty() {
+                self.renew().await?;
+            }
+        }
         if since.elapsed() >= OUTAGE_TURN
             && self.client.lock(self.settings.name.lock()).holder().await?.waiting > 0
         {
