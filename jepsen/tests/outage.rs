@@ -1,5 +1,5 @@
 //! A thousand instances at three servers. First one server loses its route to all of them, then three
-//! instances fail alone, then three fifths of each service fail at once.
+//! instances fail alone, then four fifths of each service fall silent at once.
 //!
 //! The test needs root and its own namespaces. So it has its own `main`, and `cargo x faults` starts it.
 
@@ -8,6 +8,7 @@
 use std::{
     net::SocketAddr,
     process::Command,
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -20,13 +21,18 @@ use spine_jepsen::{
     net::{Node, Partition},
 };
 use spine_testbed::namespace;
-use tokio::{net::TcpListener, runtime::Runtime, task::AbortHandle};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+    runtime::Runtime,
+    task::AbortHandle,
+};
 
 const SERVICES: usize = 10;
 /// Instances of each service.
 const SIZE: usize = 100;
-/// Instances of each service that fail at once.
-const TOGETHER: usize = 60;
+/// Instances of each service that fall silent at once.
+const TOGETHER: usize = 80;
 /// Instances that fail alone, each in another service.
 const ALONE: usize = 3;
 /// Interval of the health checks. The timeout of a probe is 1 s.
@@ -73,14 +79,13 @@ fn nobody_leaves_by_mistake() {
     let took = await_passing(second, "three that died are gone", |passing| passing == all - ALONE);
     println!("{ALONE} instances died: gone after {took:.1?}");
 
-    for instances in &mut fleet {
-        instances.drain(..TOGETHER);
+    for instance in fleet.iter().flat_map(|instances| &instances[..TOGETHER]) {
+        instance.fall_silent();
     }
     let began = Instant::now();
     await_held(first);
-    println!("{} instances died at once: held after {:.1?}", SERVICES * TOGETHER, began.elapsed());
-    // Instances that failed alone may count as a part of the outage.
-    stays(second, 2 * INTERVAL, |passing| passing >= all - ALONE);
+    println!("{} instances fell silent at once: held after {:.1?}", SERVICES * TOGETHER, began.elapsed());
+    stays(second, 2 * INTERVAL, |passing| passing == all - ALONE);
 
     let release = Command::new(db::binary().unwrap())
         .args(["health", "release", "--addr", &first.grpc.to_string()])
@@ -93,12 +98,31 @@ fn nobody_leaves_by_mistake() {
     cluster.stop().unwrap();
 }
 
-/// Instance that accepts connections until it is dropped.
-struct Instance(AbortHandle);
+/// Instance that answers HTTP requests. Its port closes when it is dropped.
+struct Instance {
+    responder: AbortHandle,
+    _listener: Arc<TcpListener>,
+}
+
+impl Instance {
+    /// Stops responding. The kernel still accepts connections.
+    fn fall_silent(&self) {
+        self.responder.abort();
+    }
+}
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        self.0.abort();
+        self.fall_silent();
+    }
+}
+
+async fn respond(listener: Arc<TcpListener>) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        tokio::spawn(async move {
+            stream.read_buf(&mut Vec::with_capacity(4096)).await?;
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").await
+        });
     }
 }
 
@@ -108,14 +132,14 @@ fn register(runtime: &Runtime, endpoints: &Endpoints) -> Vec<Vec<Instance>> {
         let listener = runtime.block_on(TcpListener::bind((endpoints.harness, 0))).unwrap();
         let address = listener.local_addr().unwrap();
         let server = &endpoints.nodes[number % endpoints.nodes.len()];
-        let check = json!({"TCP": address, "Interval": format!("{INTERVAL:?}"), "Timeout": "1s"});
+        let check = json!({"HTTP": format!("http://{address}/"), "Interval": format!("{INTERVAL:?}"), "Timeout": "1s"});
         let instance = json!({
             "ID": format!("s{service}-{number}"), "Name": name(service), "Address": address.ip(), "Port": address.port(),
             "Check": check,
         });
         put(server.http, "/v1/agent/service/register", &instance);
-        let accept = async move { while listener.accept().await.is_ok() {} };
-        Instance(runtime.spawn(accept).abort_handle())
+        let listener = Arc::new(listener);
+        Instance { responder: runtime.spawn(respond(listener.clone())).abort_handle(), _listener: listener }
     };
     let of_service = |service| (0..SIZE).map(|number| one(service, number)).collect();
     (0..SERVICES).map(of_service).collect()

@@ -1,5 +1,5 @@
 //! Checks the instances that are listed for traffic: dead ones leave the list in time, healthy ones never
-//! leave it. If a service loses more than half of its instances in an outage, all of them stay listed; see
+//! leave it. If more than two thirds of them fall silent in an outage, all of them stay listed; see
 //! [`Outages`].
 
 use std::{
@@ -150,7 +150,7 @@ impl Service<'_> {
 }
 
 impl Service<'_> {
-    /// Reports an instance that is missing from a list, although it is one of so many dead that all of them
+    /// Reports an instance that is missing from a list, although it is one of so many silent ones that all of them
     /// must stay listed.
     fn check_held(
         &self,
@@ -161,17 +161,17 @@ impl Service<'_> {
     ) -> Option<(&'static str, String)> {
         let Operation { start, end, .. } = *list.operation;
         let (since, state) = instance.state(start, end)?;
-        if !is_dead(state) || instance.leaves(end) || list.may_be_old(context) {
+        if state != InstanceState::Hung || instance.leaves(end) || list.may_be_old(context) {
             return None;
         }
         let began = outages.holds(since, start, end)?;
         let due = context.due(began, instance.probing() + AGREED_WITHIN, SETTLE);
-        let dead = self.instances.values().filter(|other| {
+        let silent = self.instances.values().filter(|other| {
             let state = other.state(start, end);
-            state.is_some_and(|(_, state)| is_dead(state))
+            state.is_some_and(|(_, state)| state == InstanceState::Hung)
         });
         let is_held =
-            start > due && instance.registered()? < began && 2 * dead.count() > self.instances.len();
+            start > due && instance.registered()? < began && 3 * silent.count() > 2 * self.instances.len();
         is_held.then(|| {
             let detail = format!("{state:?} since {since}, in an outage since {began}, held from {due} on");
             ("held in an outage and not listed", detail)

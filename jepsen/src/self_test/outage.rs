@@ -11,7 +11,7 @@ use crate::history::{Call, History, InstanceState, Observation, Outcome, Respons
 /// Number of instances. One of them fails alone, and a range of them fails together.
 const SIZE: usize = 40;
 const ALONE: usize = 0;
-const TOGETHER: Range<usize> = 1..26;
+const TOGETHER: Range<usize> = 1..33;
 /// Times of the failures, in milliseconds.
 const ALONE_DEAD: Range<u64> = 10_000..20_000;
 const TOGETHER_DEAD: Range<u64> = 70_000..90_000;
@@ -53,7 +53,7 @@ pub(super) fn good(seed: u64) -> History {
         };
         saw(0, InstanceState::Up);
         if let Some(dead) = dead {
-            saw(dead.start, InstanceState::Stopped);
+            saw(dead.start, InstanceState::Hung);
             saw(dead.end, InstanceState::Up);
         }
     }

@@ -1,4 +1,4 @@
-//! Many instances that fail at once, as after a power failure of a rack or a routing failure, and a few that
+//! Many instances that fall silent at once, as after a routing failure, and a few that
 //! fail alone. Clients keep asking every server for the passing instances.
 
 use rand::{RngExt, seq::IndexedRandom};
@@ -10,9 +10,9 @@ use crate::history::{InstanceState, Workload};
 const SERVICES: [&str; 2] = ["rack", "shelf"];
 /// Instances of each service.
 const SIZE: usize = 25;
-/// Instances of each service that fail at once: more than half, and more than the registry takes for
-/// independent failures.
-const TOGETHER: usize = 15;
+/// Instances of each service that fall silent at once. They are more than two thirds of all instances, also beside
+/// those of the workload `catalog`.
+const TOGETHER: usize = 24;
 /// Instances of each service that fail alone.
 const ALONE: usize = 3;
 /// Time for which all instances are healthy, in milliseconds. It is longer than a server needs to notice the
@@ -48,7 +48,8 @@ async fn run(mut worker: Worker) {
             let count = if many { TOGETHER } else { ALONE };
             ill.extend(instances.sample(&mut worker.rng, count));
         }
-        let state = if worker.rng.random_bool(0.5) { InstanceState::Failing } else { InstanceState::Stopped };
+        let observed = if worker.rng.random() { InstanceState::Failing } else { InstanceState::Stopped };
+        let state = if many { InstanceState::Hung } else { observed };
         for (id, instance) in &ill {
             worker.set(id, instance, state);
         }
