@@ -174,7 +174,10 @@ fn resolve(feed: &Feed, split: &Split, wanted: &InstanceFilter) -> Resolved {
         registered += 1;
         healthy.extend(selected.healthy.map(|target| (target, selected.tags)));
     }
-    Resolved { targets: split.shares.apply(healthy), registered }
+    let selected = feed.instances(&wanted.service).filter(|it| select(it, wanted).is_some());
+    let services = selected.filter_map(|endpoint| endpoint.instance.as_ref()?.service.as_ref());
+    let labels = services.flat_map(|service| service.tags.iter().chain(service.meta.get("version")));
+    Resolved { targets: split.shares.apply_beside(healthy, labels.map(String::as_str)), registered }
 }
 
 /// Publishes the changes that matter for requests. One of a check's output doesn't.

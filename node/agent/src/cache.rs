@@ -78,7 +78,7 @@ impl<K: Clone + Eq + Hash, V> Cache<K, V> {
     }
 
     /// Entries in the order of their use, the last one at the end.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         self.by_use.values().map(|key| (key, &self.entries[key].value))
     }
 

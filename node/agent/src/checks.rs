@@ -190,13 +190,13 @@ impl Job {
 /// Runs a limited number of checks at the same time. Further ones wait.
 struct Runner {
     prober: Arc<dyn Prober>,
-    /// Permits for [`AGENT_PROBE_RUNS_MAX`] simultaneous runs.
+    /// Permits for the runs that the limit of open files allows, up to [`AGENT_PROBE_RUNS_MAX`].
     runs: Semaphore,
 }
 
 impl Runner {
     fn new(prober: Arc<dyn Prober>) -> Self {
-        Self { prober, runs: Semaphore::new(AGENT_PROBE_RUNS_MAX) }
+        Self { runs: Semaphore::new(prober.runs_max().min(AGENT_PROBE_RUNS_MAX)), prober }
     }
 
     /// Runs a check once. Returns the time at which it began, and its result.
@@ -305,8 +305,11 @@ mod tests {
     async fn a_bounded_number_of_probes_runs_at_once() {
         let counting = Arc::new(Counting::default());
         let prober = Runner::new(counting.clone());
+        assert_eq!(prober.runs.available_permits(), AGENT_PROBE_RUNS_MAX);
+        // As if all but 70 were hanging.
+        prober.runs.forget_permits(AGENT_PROBE_RUNS_MAX - 70);
         let check = Job { row: rows(&format!("[{ROW}]")).remove(0), script: None };
-        join_all((0..2 * AGENT_PROBE_RUNS_MAX).map(|_| prober.run(&check))).await;
-        assert_eq!(counting.most.load(Ordering::Relaxed), AGENT_PROBE_RUNS_MAX);
+        join_all((0..100).map(|_| prober.run(&check))).await;
+        assert_eq!(counting.most.load(Ordering::Relaxed), 70);
     }
 }

@@ -7,8 +7,10 @@
 //! ```
 //!
 //! `table` decides what is subscribed, and when a list may be used. `list` holds one service. `read` answers
-//! Consul's requests. Whatever the copy can't answer goes to a server, as if there were no copy.
+//! Consul's requests. Whatever the copy can't answer goes to a server, as if there were no copy. While no server
+//! answers, lookups get the lists of `last`, however old they are.
 
+mod last;
 mod list;
 mod read;
 mod table;
@@ -20,6 +22,7 @@ use tokio::time::Instant;
 
 use self::table::{Availability, Lookup, Table};
 pub(super) use self::{
+    last::{LastList, ListId, SavedList},
     read::{Bodies, CopyRead, ListSource},
     table::{FeedWaker, Snapshot},
 };
@@ -127,6 +130,19 @@ impl Host {
         }
     }
 
+    /// Newest list that the agent has, unless its credential has expired since.
+    pub(super) fn last_list(&self, id: &ListId) -> Option<LastList> {
+        let list = self.servers.copies.table().last(id).filter(|_| self.keeps_copies)?;
+        list.facts.credential_expires.is_none_or(|end| self.clock.wall() < end).then_some(list)
+    }
+
+    /// Records that a server with a leader has answered a lookup. A service that it has found is followed from now on.
+    pub(super) fn record_server_answer(&self, key: &CopyKey, is_found: bool) {
+        if self.keeps_copies {
+            self.servers.copies.table().record_server_answer(key, is_found, Instant::now());
+        }
+    }
+
     fn find_copy(&self, key: &CopyKey, demand: Lookup) -> Availability {
         // While the servers are only busy, a watch goes on waiting for their feed.
         let awaits_feed = demand.is_watch && self.servers.may_be_overloaded();
@@ -135,7 +151,7 @@ impl Host {
         }
         let found = self.servers.copies.table().find(key, demand, Instant::now(), self.clock.wall());
         match found {
-            // The agent keeps the host's changes then, and only its kept responses show them.
+            // The agent keeps the host's changes then, and only corrected responses show them.
             Availability::Ready(_) if !self.servers.may_have_leader() => Availability::Missing,
             found => found,
         }

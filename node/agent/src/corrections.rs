@@ -1,15 +1,15 @@
-//! Corrections of an old HTTP response by what the host knows better: which of its own instances it has
+//! Corrections of an old HTTP response or list by what the host knows better: which of its own instances it has
 //! removed or retagged since. Nothing here blocks.
 //!
 //! A row is changed or left out, and never added: the agent knows neither its health nor who may read it.
-//! `dns::corrections` does the same for DNS.
+//! `dns::corrections` does the same for responses of DNS.
 
 use std::sync::Arc;
 
 use http::StatusCode;
 use serde_json::{Map, Value};
 use spine_consul::host::LINK_AGE;
-use spine_core::{CheckId, InstanceId, NodeName};
+use spine_core::{CheckId, Endpoint, InstanceId, NodeName};
 
 use super::{
     offers::{Fate, Offers, Row},
@@ -41,6 +41,27 @@ pub(super) fn corrected(
         return Some(Answer { status: StatusCode::NOT_FOUND, body: "".into(), ..old.clone() });
     }
     (after != before).then(|| Answer { body: after.to_string().into(), ..old.clone() })
+}
+
+/// Returns an old list as the host's offers make it. `selected_by` is a tag that all its instances had.
+pub(super) fn corrected_list(
+    old: &[Arc<Endpoint>],
+    selected_by: Option<&str>,
+    host: &NodeName,
+    offers: &Offers,
+) -> Vec<Arc<Endpoint>> {
+    let corrected = |row: &Arc<Endpoint>| {
+        let before = &row.instance.service;
+        let now = match (row.instance.node == *host).then(|| offers.fate_of(&before.id)) {
+            None | Some(Fate::Unknown) => return Some(row.clone()),
+            Some(Fate::Offered(now)) if now.name.folded() == before.name.folded() => now,
+            Some(Fate::Offered(_) | Fate::Removed) => return None,
+        };
+        let mut row = Endpoint::clone(row);
+        Arc::make_mut(&mut row.instance).service.tags.clone_from(&now.tags);
+        selected_by.is_none_or(|tag| has_tag(&now.tags, tag)).then(|| row.into())
+    };
+    old.iter().filter_map(corrected).collect()
 }
 
 struct Correction<'a> {

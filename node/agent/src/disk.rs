@@ -43,6 +43,16 @@ pub(super) fn replace_now(path: &Path, content: &[u8]) -> io::Result<()> {
     PrivateDraft::open(path)?.commit(content)
 }
 
+/// Deletes a file, if it exists, and returns once that is durable.
+#[expect(clippy::disallowed_methods, reason = "agents aren't simulated")]
+pub(super) async fn remove(path: PathBuf) -> io::Result<()> {
+    let remove = move || match fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => fs::File::open(path.parent().unwrap_or(&path))?.sync_all(),
+    };
+    tokio::task::spawn_blocking(remove).await?
+}
+
 /// Reads a file. `None` if there is none. The error quotes nothing, because the file may hold tokens.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let content = match spine_file::read(path, SAVED_FILE_BYTES_MAX) {

@@ -1,5 +1,6 @@
 //! DNS for the host's programs. Questions for services are answered from the agent's copy while that is current.
-//! Others go to the servers through the pool. The last response to each is kept for the time when none answers.
+//! Others go to the servers through the pool. While none answers, a service's last list serves, and for other names the
+//! last response.
 
 mod corrections;
 mod forward;
@@ -40,7 +41,7 @@ use super::{
     servers::{Lane, ServerRequest},
     tokens::TokenKind,
 };
-use crate::limits::AGENT_DNS_QUESTIONS_MAX;
+use crate::limits::{AGENT_DNS_QUESTIONS_MAX, AGENT_DNS_RECURSIONS_MAX};
 
 /// Time that a client may let pass between two questions on a TCP connection.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -69,6 +70,7 @@ pub(super) struct DnsRelay {
     /// Domains that never go to the recursors.
     domains: Vec<String>,
     questions: Arc<Semaphore>,
+    recursions: Semaphore,
     refusal: Mutex<Waiting>,
 }
 
@@ -98,12 +100,13 @@ impl DnsRelay {
         let joined = || known.iter().map(|it| HostPort::new(&it.at.host, DNS_PORT)).collect();
         let recursors = Some(settings.recursors).filter(|recursors| !recursors.is_empty());
         Self {
-            local: LocalDns::new(rng.bits()),
+            local: LocalDns::new(&host, rng.bits()),
             prefers_ports: settings.servers.is_some(),
             ports: Forwarders::new(net.clone(), settings.servers.unwrap_or_else(joined)),
             recursors: recursors.map(|recursors| Forwarders::new(net.clone(), recursors)),
             domains: settings.domains,
             questions: Arc::new(Semaphore::new(AGENT_DNS_QUESTIONS_MAX)),
+            recursions: Semaphore::new(AGENT_DNS_RECURSIONS_MAX),
             refusal: Mutex::default(),
             host,
         }
@@ -170,8 +173,11 @@ impl DnsRelay {
 
     /// Recursors for a question, unless it is in a domain of the cluster.
     fn recursors_for(&self, question: &[u8]) -> Option<&Forwarders> {
-        let is_own = || self.domains.iter().any(|domain| message::is_in_domain(question, domain));
-        self.recursors.as_ref().filter(|_| !is_own())
+        self.recursors.as_ref().filter(|_| !self.is_of_cluster(question))
+    }
+
+    fn is_of_cluster(&self, question: &[u8]) -> bool {
+        self.domains.iter().any(|domain| message::is_in_domain(question, domain))
     }
 
     /// Answers a question from the copy, if that gives what a server would.
@@ -185,6 +191,11 @@ impl DnsRelay {
         if question.len() < HEADER_BYTES || question[2] & 0x80 != 0 {
             return None;
         }
+        // The servers pass other names on to their own recursors, which may be silent too.
+        let is_own = self.is_of_cluster(question) || self.local.is_in_domain(question);
+        let Ok(_permit) = (!is_own).then(|| self.recursions.try_acquire()).transpose() else {
+            return Some(message::failure(question));
+        };
         let Some(recursors) = self.recursors_for(question) else {
             return Some(self.of_cluster(transport, question).await);
         };
@@ -198,11 +209,14 @@ impl DnsRelay {
         Some(recursors.ask(transport, question).await.unwrap_or_else(|| message::failure(question)))
     }
 
-    /// Response of a server, or the last one that a server gave.
+    /// Response of a server, or one from what the agent has last learned.
     async fn of_cluster(self: &Arc<Self>, transport: Transport, question: &[u8]) -> Vec<u8> {
         let key = (transport, message::recognizable(question).unwrap_or_else(|| question[2..].into()));
         let host = &*self.host;
-        let kept = || host.memory.dns(&key).map(|kept| corrected(host, question, kept));
+        let kept = || {
+            let of_list = self.local.answer_from_last_list(host, transport, question);
+            of_list.or_else(|| host.memory.dns(&key).map(|kept| corrected(host, question, kept)))
+        };
         if host.servers.are_lost()
             && let Some(kept) = kept()
         {
@@ -234,6 +248,9 @@ impl DnsRelay {
         let response = self.ask_servers(key.0, &question).await?;
         if message::is_failure(&response) {
             return Some(response);
+        }
+        if host.servers.may_have_leader() {
+            self.local.record_server_answer(host, key.0, &question, &response);
         }
         let new = kept_response(host, &response);
         // A server without a leader doesn't have the host's last changes either.
@@ -296,7 +313,25 @@ mod tests {
     use spine_replica::World;
 
     use super::*;
-    use crate::limits::AGENT_DNS_QUESTIONS_MAX;
+    use crate::limits::{AGENT_DNS_QUESTIONS_MAX, AGENT_DNS_RECURSIONS_MAX};
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "a recursor is part of the world outside")]
+    async fn questions_for_a_silent_recursor_leave_room_for_others() {
+        const QUESTION: &[u8] = b"id\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01";
+        let place = tempfile::tempdir().unwrap();
+        let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let recursor = silent.local_addr().unwrap().to_string();
+        let line =
+            ["--join", "127.0.0.1", "--data-dir", place.path().to_str().unwrap(), "--recursors", &recursor];
+        let settings = crate::options::tests::parse(&line).unwrap();
+        let host = crate::open_host(&settings, &World::real()).await.unwrap();
+        let relay = Arc::new(DnsRelay::new(host.into(), settings.dns, &*World::real().rng));
+        let ask = |_| Box::pin(relay.answer(Transport::Udp, QUESTION));
+        let mut questions: Vec<_> = (0..=AGENT_DNS_RECURSIONS_MAX).map(ask).collect();
+        let answers: Vec<_> = questions.iter_mut().filter_map(FutureExt::now_or_never).collect();
+        assert_eq!(answers, [Some(message::failure(QUESTION))]);
+    }
 
     #[tokio::test]
     async fn questions_above_the_limit_are_dropped_and_responses_are_not_answered() {

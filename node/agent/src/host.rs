@@ -36,7 +36,7 @@ pub(super) const REFUSED_DELAY: Duration = Duration::from_secs(10);
 /// The host of an agent.
 pub(super) struct Host {
     pub(super) name: NodeName,
-    /// Id, address and metadata of its node.
+    /// Id, addresses and metadata of its node.
     pub(super) node: NodeDefinition,
     /// Addresses on which the agent serves DNS and gRPC.
     pub(super) listeners: Mutex<Listeners>,
@@ -130,6 +130,7 @@ impl Host {
             self.repeats.doubt(token.as_ref());
             let token = TokenHash::of(token.as_ref());
             self.memory.forget(|question| question.credential == token);
+            self.servers.copies.table().forget_last(|list| list.credential == token);
             // A change copies the store, and any client can send a wrong token.
             if self.store.get().rights.knows(&token, WallTime(0)) {
                 self.store.change(|stored| stored.rights.end(&token));

@@ -28,14 +28,29 @@ pub(super) struct KeptAnswers(Cache<Question, KeptAnswer>);
 #[derive(Debug)]
 struct KeptAnswer {
     answer: Answer,
-    /// Time at which a server gave it.
-    at: Instant,
-    /// Its age at that time, if it comes from the disk.
-    age: Duration,
+    age: Age,
     /// Hash of the corrected body that was last shown in its place.
     correction: Option<u64>,
     /// Number of times that the shown body has changed.
     changes: u64,
+}
+
+/// Time since a server has confirmed something. That may be before the start of this process, which no `Instant` can name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Age {
+    measured: Instant,
+    then: Duration,
+}
+
+impl Age {
+    /// Age that is this at a time.
+    pub(crate) fn of(then: Duration, measured: Instant) -> Self {
+        Self { measured, then }
+    }
+
+    pub(crate) fn at(self, now: Instant) -> Duration {
+        self.then.saturating_add(now - self.measured)
+    }
 }
 
 /// Response on disk.
@@ -58,6 +73,11 @@ pub(super) fn index_of(headers: &HeaderMap) -> Option<u64> {
     number_in(headers, &INDEX)
 }
 
+/// Time since a server has confirmed a kept response.
+pub(super) fn age_of(headers: &HeaderMap) -> Duration {
+    Duration::from_millis(number_in(headers, &LAST_CONTACT).unwrap_or(u64::MAX))
+}
+
 fn number_in(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
@@ -74,17 +94,19 @@ impl KeptAnswers {
 
     /// Keeps a response, if it says something about the content: the content itself, or that there is none.
     pub(super) fn keep(&mut self, question: &Question, answer: &Answer, now: Instant) {
-        self.keep_aged(question, answer, now, Duration::ZERO);
+        // A server without a leader answers with old content.
+        let age = Duration::from_millis(number_in(&answer.headers, &LAST_CONTACT).unwrap_or(0));
+        self.keep_aged(question, answer, Age::of(age, now));
     }
 
-    fn keep_aged(&mut self, question: &Question, answer: &Answer, now: Instant, age: Duration) {
+    pub(super) fn keep_aged(&mut self, question: &Question, answer: &Answer, age: Age) {
         if answer.status != StatusCode::OK && answer.status != StatusCode::NOT_FOUND {
             return;
         }
         let headers = answer.headers.iter();
         let headers: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
         let bytes = ENTRY_BYTES + 2 * question.content.len() + headers + answer.body.len();
-        let kept = KeptAnswer { answer: answer.clone(), at: now, age, correction: None, changes: 0 };
+        let kept = KeptAnswer { answer: answer.clone(), age, correction: None, changes: 0 };
         self.0.insert(question.clone(), kept, bytes);
     }
 
@@ -101,7 +123,7 @@ impl KeptAnswers {
     pub(super) fn find(&mut self, question: &Question, now: Instant) -> Option<Answer> {
         let kept = self.0.get(question)?;
         let mut answer = kept.answer.clone();
-        describe_age(&mut answer.headers, now - kept.at + kept.age);
+        describe_age(&mut answer.headers, kept.age.at(now));
         Some(answer)
     }
 
@@ -116,6 +138,22 @@ impl KeptAnswers {
         kept.changes += u64::from(std::mem::replace(&mut kept.correction, correction) != correction);
         let index = index_of(&kept.answer.headers).filter(|_| kept.changes > 0)?;
         Some(index.saturating_sub(kept.changes).max(1))
+    }
+
+    /// True if the response to a question is at least as new as a list with this index and age.
+    pub(super) fn is_as_new(&self, question: &Question, index: u64, age: Age, now: Instant) -> bool {
+        // The index alone doesn't tell: it may be one from before a restore.
+        let is_as_new = |kept: &KeptAnswer| {
+            index_of(&kept.answer.headers) >= Some(index) && kept.age.at(now) <= age.at(now)
+        };
+        self.0.peek(question).is_some_and(is_as_new)
+    }
+
+    /// Returns true if there was a response.
+    pub(super) fn remove(&mut self, question: &Question) -> bool {
+        let was_kept = self.has(question);
+        self.0.remove(question);
+        was_kept
     }
 
     pub(super) fn has(&self, question: &Question) -> bool {
@@ -133,7 +171,7 @@ impl KeptAnswers {
                 question: question.clone(),
                 index: index_of(&kept.answer.headers)?,
                 body: body.to_string(),
-                age: now - kept.at + kept.age,
+                age: kept.age.at(now),
                 expires: kept.answer.statement().and_then(|it| it.expires),
                 link_age: number_in(&kept.answer.headers, &LINK_AGE),
             })
@@ -151,7 +189,7 @@ impl KeptAnswers {
             headers.extend(HeaderValue::from_bytes(&statement).map(|statement| (RIGHTS, statement)));
             headers.extend(link_age.map(|seconds| (LINK_AGE, seconds.into())));
             let answer = Answer { status: StatusCode::OK, headers, body: body.into() };
-            self.keep_aged(&question, &answer, now, age.saturating_add(since));
+            self.keep_aged(&question, &answer, Age::of(age.saturating_add(since), now));
         }
     }
 }

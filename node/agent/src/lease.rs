@@ -261,6 +261,7 @@ impl Lease<'_> {
             let registration = HostRegistration {
                 id: node.id.clone(),
                 address: node.address.clone(),
+                wan_address: node.tagged_addresses.get("wan").cloned().unwrap_or_default(),
                 node_meta: node.meta.clone(),
                 lease: GoDuration::from(Ttl::from(self.duration)),
                 rebooted: self.boot.is_news(),

@@ -15,7 +15,7 @@
 //! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which
 //! `sync` keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool
 //! through which everything reaches the cluster. While no server answers, `programs` keeps changes for later,
-//! `offline` answers reads about the host, and `memory` has the last responses to other reads, to which
+//! `offline` answers reads about the host, and `copy` and `memory` have the last lists and responses, to which
 //! `corrections` applies the host's own changes. `statements` learns who may do that. `joining` uses an
 //! invitation, and `renewal` keeps the identity that it gave valid.
 //!
@@ -75,8 +75,8 @@ mod urgency;
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use http::StatusCode;
-use spine_consul::Listeners;
+use http::{Method, StatusCode};
+use spine_consul::{Listeners, host::path};
 use spine_core::{NodeDefinition, NodeName};
 use spine_identity::IdentityDirectory;
 use spine_replica::{
@@ -106,7 +106,7 @@ use self::{
     native::HostCalls,
     proxy::Proxy,
     renewal::{RenewalState, Renewer},
-    servers::{ClientTls, Dialer, ServerAddress, Servers},
+    servers::{ClientTls, Dialer, ServerAddress, ServerRequest, Servers},
     store::Store,
     sync::Removals,
     tokens::Tokens,
@@ -114,6 +114,9 @@ use self::{
 
 /// Time for the first answer of a server. After it, the agent runs without one, and goes on asking.
 const FIRST_ANSWER_TIME: Duration = Duration::from_secs(3);
+
+/// Time that one server gets for the announcement of a shutdown. A hung one must leave time to ask the others.
+const SHUTDOWN_TIME: Duration = Duration::from_secs(1);
 
 /// Error for which an agent can't start.
 #[derive(Debug, thiserror::Error)]
@@ -337,6 +340,33 @@ impl Agent {
         let _ = self.host.has_left.subscribe().wait_for(|has_left| *has_left).await;
     }
 
+    /// Takes the host's instances out of lookups, because its machine shuts down. Its sessions last until its lease ends.
+    /// The instances return with the agent's next start. A failure is logged.
+    pub fn announce_shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            // The node of a host that isn't registered may be another one's.
+            if !self.host.presence.borrow().is_registered() {
+                return;
+            }
+            let request = ServerRequest {
+                within: SHUTDOWN_TIME,
+                ..ServerRequest::own(Method::PUT, path::SHUTDOWN, "")
+            };
+            let reason = match timeout(ANSWER_TIME, self.host.call(request)).await {
+                Ok(Ok(answer)) if answer.status.is_success() => {
+                    return tracing::info!("the machine shuts down, so its services have left the lookups");
+                }
+                Ok(Ok(answer)) => answer.text(),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "no server answers".to_owned(),
+            };
+            tracing::warn!(
+                reason,
+                "can't announce the shutdown; the services turn critical when the lease ends"
+            );
+        })
+    }
+
     /// Ends the agent in order. With `--leave-on-stop` it removes its node, and keeps its store for the next
     /// start.
     pub fn stop(self) -> BoxFuture<'static, ()> {
@@ -355,7 +385,7 @@ impl Agent {
                     );
                 }
             }
-            self.host.memory.save().await;
+            self.host.memory.save(&self.host.servers.copies).await;
             // A failure is logged.
             let _ = self.host.store.flush().await;
         })
@@ -398,7 +428,11 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
             .iter()
             .map(|(key, value)| (key.as_str().into(), value.as_str().into()))
             .collect(),
-        tagged_addresses: std::collections::BTreeMap::new(),
+        tagged_addresses: settings
+            .advertise_wan
+            .iter()
+            .map(|wan| ("wan".into(), wan.as_str().into()))
+            .collect(),
     };
     // Release 0.4.0 registered it as it is. With a corrected one, an upgrade would wait for the lease's end.
     if lease::is_unusable(&node.address) {
@@ -418,11 +452,11 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         name: settings.name.clone(),
         node,
         listeners: parking_lot::Mutex::default(),
+        memory: Arc::new(Memory::open(directory, world.clock.clone(), &servers.copies)),
         servers: servers.into(),
         tokens: Tokens::new(settings),
         renewal: RenewalState::default(),
         store,
-        memory: Arc::new(Memory::open(directory, world.clock.clone())),
         clock: world.clock.clone(),
         presence: watch::Sender::new(Presence::Unknown),
         node_is_lost: tokio::sync::Notify::new(),

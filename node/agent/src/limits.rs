@@ -44,7 +44,10 @@ pub const AGENT_KEPT_BYTES_MAX: usize = 4 << 20;
 pub const AGENT_COPIES_MAX: usize = 1_024;
 /// Estimated memory of those lists. Above it the largest is dropped, and a server answers for it.
 pub const AGENT_COPIES_BYTES_MAX: usize = 64 << 20;
-/// Bytes of the responses that are made from them. A server answers if one doesn't leave its own size free.
+/// Estimated memory of the lists that are no longer followed, and are kept for the time when no server can be reached.
+/// Lists of as much are saved on disk.
+pub const AGENT_LAST_LISTS_BYTES_MAX: usize = 16 << 20;
+/// Bytes of the responses that are made from lists. A server answers if one doesn't leave its own size free.
 pub const AGENT_COPY_BODIES_BYTES_MAX: usize = 32 << 20;
 /// Time without a lookup after which a copy is dropped, and the responses that were made from it.
 pub const AGENT_COPY_IDLE_MAX: Duration = Duration::from_mins(5);
@@ -52,10 +55,13 @@ pub const AGENT_COPY_IDLE_MAX: Duration = Duration::from_mins(5);
 pub const AGENT_COPY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Time by which it may lag, whatever that interval is.
 pub const AGENT_COPY_LAG_MAX: Duration = Duration::from_secs(7);
-/// Concurrent probes of a host agent.
-pub const AGENT_PROBE_RUNS_MAX: usize = 64;
+/// Concurrent probes and scripts of a host agent, in at most a quarter of its open files. Each check runs once at a time,
+/// so below this limit one that hangs delays no other.
+pub const AGENT_PROBE_RUNS_MAX: usize = 4_096;
 /// Concurrent DNS questions of a host agent. Further ones aren't answered, and the client asks again.
-pub const AGENT_DNS_QUESTIONS_MAX: usize = 128;
+pub const AGENT_DNS_QUESTIONS_MAX: usize = 256;
+/// Those of them that wait for a recursor. Further ones fail at once, so a silent recursor leaves room for services.
+pub const AGENT_DNS_RECURSIONS_MAX: usize = AGENT_DNS_QUESTIONS_MAX / 2;
 /// Bytes of the DNS questions and responses that a host agent keeps for the time when no server can be
 /// reached.
 pub const AGENT_DNS_KEPT_BYTES_MAX: usize = 1 << 20;

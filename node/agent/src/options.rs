@@ -74,6 +74,9 @@ pub struct Options {
     /// servers]
     #[arg(long, env = "SPINE_ADVERTISE_ADDR", value_name = "HOST", help_heading = HOST)]
     advertise_addr: Option<String>,
+    /// Its address for the clusters that import its services with --wan-addresses [default: the same]
+    #[arg(long, env = "SPINE_ADVERTISE_WAN_ADDR", value_name = "HOST", help_heading = HOST)]
+    advertise_wan_addr: Option<String>,
     /// Metadata of this host's node, as KEY=VALUE
     #[arg(
         long,
@@ -244,6 +247,8 @@ pub struct Settings {
     pub(super) files: DefinitionFiles,
     /// Address of the host. `None`: the one from which it reaches the servers.
     pub(super) advertise: Option<String>,
+    /// Its address for other clusters. `None`: the same.
+    pub(super) advertise_wan: Option<String>,
     /// Metadata of the host's node.
     pub(super) node_meta: BTreeMap<String, String>,
     /// Time to live of the host's lease.
@@ -333,6 +338,13 @@ impl Options {
         if self.setup_only && join.invitation.is_none() && join.enrolled.is_none() {
             return Err(invalid("--setup-only", "give --join the line that `spine invite host` prints"));
         }
+        let advertise_wan = self.advertise_wan_addr.or(of_files.advertise_addr_wan);
+        if advertise_wan.as_deref().is_some_and(lease::is_unusable) {
+            return Err(invalid(
+                "--advertise-wan-addr",
+                "no client can use it; give one address, without a port",
+            ));
+        }
         let name = self.name.or(of_files.node_name);
         let is_named = name.is_some() || join.invitation.as_ref().is_some_and(|it| it.name.is_some());
         let listen = |given: Option<Listen>, port| {
@@ -368,6 +380,7 @@ impl Options {
             },
             files,
             advertise: self.advertise_addr.or(of_files.advertise_addr),
+            advertise_wan,
             node_meta,
             lease,
             leaves_on_stop: self.leave_on_stop,

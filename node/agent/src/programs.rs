@@ -139,9 +139,13 @@ impl Host {
             // The node may be another host's, whose services this change would replace.
             return Err(OwnRefusal::HostRefused(reason).into());
         }
-        if let HostWrite::Service { service, .. } = &write
+        if let HostWrite::Service { service, replaces_checks, .. } = &write
             && let Some(held) =
                 stored.offers.checks_of(&service.service.id).find(|it| it.content.is_maintenance())
+            // One from a server may just have been ended there. It is sent only where it would otherwise be lost.
+            && (held.source.origin != Origin::Adopted
+                || !catalog.instances.contains_key(&service.service.id)
+                || *replaces_checks && catalog.checks.contains_key(&held.content.definition.id))
         {
             request.target = held.content.added_to(&request.target);
         }
@@ -163,9 +167,9 @@ impl Host {
                 }
                 self.record(&write, &source, began);
                 // A registration holds without the store. A removal would be undone at the next start.
-                if let Err(error) = self.store.flush().await
-                    && is_removal(&write)
-                {
+                if !is_removal(&write) {
+                    let _ = self.store.flush().await;
+                } else if let Err(error) = self.store.flush_removal().await {
                     let text =
                         format!("the agent can't write its store, so its next start undoes this: {error}");
                     return Err(WriteError::unknown(text));

@@ -3,7 +3,7 @@
 //! - Lists of instances come from the [copy](crate::copy) if the request allows that.
 //! - Clients that wait for the same change share one request to a server.
 //! - A long response passes in pieces, to one client, and isn't kept.
-//! - While no server can be reached, or there is no leader, reads get the last response, with its age and
+//! - While no server can be reached, or there is no leader, reads get the last list or response, with its age and
 //!   with the host's own changes. One that shows a lock is repeated only for `?stale`.
 //! - Changes of the host's services go through `programs`. Only a server answers other writes. If its
 //!   response is lost, the client is told that the outcome is unknown.
@@ -247,6 +247,12 @@ impl Proxy {
         if let Some(index) = index(&outcome) {
             copies.table().record_forwarded(&key, index, Instant::now());
         }
+        if let Ok(Reply::Whole(answer)) = &outcome
+            && answer.status.is_success()
+            && knows_leader(&answer.headers)
+        {
+            self.host.record_server_answer(&key, answer.body.trim_ascii() != b"[]");
+        }
         outcome
     }
 
@@ -362,6 +368,9 @@ impl Proxy {
         }
         if answer.status == StatusCode::FORBIDDEN || answer.lacks_copy() {
             host.memory.forget(|question| *question == read.question);
+            if answer.status == StatusCode::FORBIDDEN && listed_service(read.question.path()).is_some() {
+                host.servers.copies.table().forget_last(|list| list.credential == read.question.credential);
+            }
         } else if read.may_be_old {
             host.memory.keep_answer(&read.question, &answer);
         }
@@ -379,6 +388,7 @@ impl Proxy {
             return None;
         }
         let host = &*self.host;
+        host.renew_from_last_list(&read.question, &self.bodies);
         let kept = host.memory.answer(&read.question).filter(|kept| read.may_repeat(kept))?;
         let corrected = corrected(&kept, &read.question, &host.name, &host.store.get().offers);
         let index = host.memory.index_for(&read.question, corrected.as_ref());

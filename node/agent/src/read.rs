@@ -11,10 +11,11 @@ use spine_consul::{
     host::LOCKED,
     limits::{WAIT_DEFAULT, WAIT_MAX},
 };
+use spine_registry::internal::link::DOWN_AFTER;
 
 use super::{
     host::ANSWER_TIME,
-    kept::index_of,
+    kept::{age_of, index_of},
     servers::{Answer, Lane, ServerRequest},
     tokens::{Token, TokenHash},
 };
@@ -55,8 +56,11 @@ impl Question {
 
     /// True for the execution of a prepared query.
     pub(super) fn executes_query(&self) -> bool {
-        let path = self.content.split('?').next().unwrap_or_default();
-        path.starts_with("/v1/query/") && path.ends_with("/execute")
+        self.path().starts_with("/v1/query/") && self.path().ends_with("/execute")
+    }
+
+    pub(super) fn path(&self) -> &str {
+        self.content.split('?').next().unwrap_or_default()
     }
 
     /// True if its path begins with one of these.
@@ -86,7 +90,7 @@ impl Question {
 
     /// Decoded key or prefix in the path.
     fn key(&self) -> Option<Vec<u8>> {
-        let path = self.content.split('?').next()?.strip_prefix("/v1/kv/")?;
+        let path = self.path().strip_prefix("/v1/kv/")?;
         Some(percent_decode_str(path).collect())
     }
 
@@ -114,6 +118,8 @@ pub(super) struct Read {
     pub(super) may_be_old: bool,
     /// True if the client asks for a response of any age, so that it may show a lock.
     accepts_old_locks: bool,
+    /// Greatest age of a response that the client accepts.
+    age_max: Option<Duration>,
 }
 
 impl Read {
@@ -142,13 +148,19 @@ impl Read {
             wait: waits.then(|| asked.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX)),
             may_be_old: is_kept && value("consistent").is_none(),
             accepts_old_locks: value("stale").is_some() && value("max_stale").is_none(),
+            // As at a server, 0 without `?stale` is no bound.
+            age_max: value("max_stale")
+                .and_then(duration)
+                .filter(|age| !age.is_zero() || value("stale").is_some()),
         }
     }
 
     /// True if a kept response may answer this read. One that shows a lock may not: its holder would go on, or
     /// begin again, after the cluster has given the lock to another.
     pub(super) fn may_repeat(&self, kept: &Answer) -> bool {
-        if self.accepts_old_locks {
+        if self.age_max.is_some_and(|limit| age_of(&kept.headers) > limit) {
+            false
+        } else if self.accepts_old_locks {
             true
         } else if self.question.is_below(&["/v1/kv", "/hex/v1/kv"]) {
             // A client that has seen something newer may be watching a lock.
@@ -210,7 +222,10 @@ impl Read {
 
     /// Time within which a server answers. It adds up to a sixteenth to the time for which a client waits.
     pub(super) fn answered_within(&self) -> Duration {
-        self.wait.map_or(ANSWER_TIME, |wait| wait + wait / 16 + ANSWER_TIME)
+        let has = |wanted| self.target.split(['?', '&']).skip(1).any(|part| name(part) == wanted);
+        // For a link's copy, the server waits until the other cluster has confirmed it.
+        let confirmation = if has("consistent") && has("dc") { DOWN_AFTER } else { Duration::ZERO };
+        ANSWER_TIME + confirmation + self.wait.map_or(Duration::ZERO, |wait| wait + wait / 16)
     }
 }
 

@@ -115,6 +115,24 @@ impl Store {
         written
     }
 
+    /// Makes a removal durable that a server has accepted. If the file can't be written, it is deleted, which a full disk
+    /// still allows: it would bring the removed row back. Without it, the next start takes over what the catalog has.
+    pub(super) async fn flush_removal(&self) -> io::Result<()> {
+        let Err(error) = self.flush().await else { return Ok(()) };
+        // No server has these changes.
+        if self.get().offers.has_pending() {
+            return Err(error);
+        }
+        let flushed = self.flushed.lock().await;
+        if !Arc::ptr_eq(&self.get(), &flushed) {
+            disk::remove(self.path.clone()).await.map_err(|_| error)?;
+        }
+        drop(flushed);
+        // Its blocks may be enough for the new content.
+        let _ = self.flush().await;
+        Ok(())
+    }
+
     /// True if the last flush failed.
     pub(super) fn is_failing(&self) -> bool {
         self.is_failing.load(Ordering::Relaxed)

@@ -110,7 +110,7 @@ impl Apply {
         }
         let written = plan.steps.iter().filter_map(|step| Some(step.after.as_ref()?.item));
         crate::config::warn_of_entries(streams, written.clone());
-        for item::Item { id, place, ignored, .. } in written.filter(|item| !item.ignored.is_empty()) {
+        for item::Item { id, place, ignored, .. } in written.clone().filter(|item| !item.ignored.is_empty()) {
             let _ = writeln!(streams.err, "warning: {place}: {id}: these fields have no effect: {ignored}");
         }
         for warning in plan.steps.iter().flat_map(|step| self.side_effects(step)) {
@@ -128,6 +128,7 @@ impl Apply {
             }
         };
         let result = write::carry_out(&client, &plan, set, on_written).await;
+        crate::config::warn_of_outages(&client, streams, written).await;
         let printed = self.print_summary(streams, &plan, done);
         let Err(stop) = result else {
             return Ok(printed?);

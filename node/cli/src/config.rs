@@ -122,6 +122,7 @@ async fn write(
     warn_of_entries(streams, &items);
     if let [((_, json), _)] = changes[..] {
         let index = client.mesh.put_config(json).await?;
+        warn_of_outages(client, streams, &items).await;
         return print_index(streams, format, "stored", index);
     }
     let ordered = match config_order::order(&cluster::chain_entries(client).await?, changes) {
@@ -143,10 +144,30 @@ async fn write(
             let _ = print::line(streams, &[format!("{id} stored at index {last}")]);
         }
     }
+    warn_of_outages(client, streams, &items).await;
     if format != Format::Table {
         print::data(streams, format, &json!({"index": last}))?;
     }
     Ok(())
+}
+
+/// Warns of the services that callers don't reach after the config entries among some items were written.
+pub(super) async fn warn_of_outages<'a>(
+    client: &Client,
+    streams: &mut Streams<'_>,
+    items: impl IntoIterator<Item = &'a Item>,
+) {
+    let steered = |item: &'a Item| match &item.content {
+        Content::Config(entry, _) if entry.kind.is_in_chains() => Some(&entry.name),
+        _ => None,
+    };
+    let names: Vec<_> = items.into_iter().filter_map(steered).collect();
+    if !names.is_empty() {
+        crate::outages::warn(client, streams, |service| {
+            names.iter().any(|it| it.eq_ignore_ascii_case(service))
+        })
+        .await;
+    }
 }
 
 /// Names the fields without effect in the config entries among the items of files.

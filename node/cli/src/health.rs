@@ -1,6 +1,6 @@
-//! `spine health`: shows and controls the hold of a mass failure. When many instances turn critical at once,
-//! Spine suspects its own network and holds them: none is deregistered, and a service with less than half of
-//! its instances left is served as if they were passing.
+//! `spine health`: shows and controls the hold of a mass failure. When many instances fall silent at once,
+//! Spine suspects its own network and holds them: none is deregistered, and a service without a healthy instance
+//! is served as if they were passing.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use super::{
 };
 
 /// Explanation of a hold, for the help.
-pub(super) const HOLD_HELP: &str = "If many instances become critical at once, the checks may be at \
-    fault. The cluster then holds the failures for a limited time: it deregisters none of these instances, \
-    and lookups still return them if their service would lose most of its instances.";
+pub(super) const HOLD_HELP: &str = "If many instances fall silent at once, the network may be at \
+    fault. The cluster then holds them for a limited time: it deregisters none of these instances, \
+    and lookups still return them if their service has no healthy one.";
 
 /// Show whether a mass failure is held, end the hold, or limit its duration.
 #[derive(Args, Debug)]

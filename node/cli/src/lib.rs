@@ -44,6 +44,7 @@ mod login;
 mod manual;
 mod members;
 mod mirror;
+mod outages;
 mod overview;
 mod print;
 mod progress;

@@ -72,6 +72,8 @@ struct FailureRow {
     #[serde(skip)]
     age: String,
     output: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    remedy: String,
 }
 
 impl From<v1::GetOverviewResponse> for OverviewReport {
@@ -96,6 +98,7 @@ impl From<v1::GetOverviewResponse> for OverviewReport {
             since: it.since_ms.map(exact),
             age: age(it.since_ms, now),
             output: it.output,
+            remedy: it.remedy,
         };
         let counts =
             |v1::InstanceCounts { passing, warning, critical }| InstanceCounts { passing, warning, critical };
@@ -131,6 +134,11 @@ impl OverviewReport {
             }
         } else {
             print::rows(streams, Format::Table, &failures)?;
+            // A table would cut the command.
+            for row in failures.iter().filter(|row| !row.remedy.is_empty()) {
+                let service = row.service.as_deref().unwrap_or_default();
+                print::line(streams, &[format!("to mend {service}: {}", row.remedy)])?;
+            }
         }
         if !planned.is_empty() {
             writeln!(streams.out)?;
@@ -190,6 +198,9 @@ impl Row for FailureRow {
     fn cells(&self) -> Vec<String> {
         let Self { node, check, unhealthy, registered, .. } = self;
         let name = self.service.clone().unwrap_or_else(|| format!("node {node}"));
+        if !self.remedy.is_empty() {
+            return vec![name, self.state.clone(), self.age.clone(), self.output.clone()];
+        }
         let place = match (&self.instance, self.instances) {
             (None, _) => check.clone(),
             (Some(id), _) if *unhealthy > 0 => format!("{unhealthy} of {registered}, {id} on {node}"),

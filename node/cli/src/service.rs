@@ -18,7 +18,7 @@ use super::{
     Connection, Format, Printing, Streams, duration,
     exit::Failure,
     history::History,
-    print,
+    outages, print,
     rows::{EndpointRow, NodeRow, ServiceRow, TargetRow},
 };
 
@@ -207,13 +207,18 @@ impl Service {
             }
             ServiceCommand::Heartbeat(arguments) => heartbeat(&client, streams, format, arguments).await,
             ServiceCommand::List { service: None, datacenter } => {
-                let services = client.catalog.datacenter(datacenter).services().await?;
+                let services = client.catalog.datacenter(&datacenter).services().await?;
+                if datacenter.is_empty() {
+                    outages::warn(&client, streams, |_| true).await;
+                }
                 let rows: Vec<_> = services.into_iter().map(ServiceRow::from).collect();
                 Ok(print::rows(streams, format, &rows)?)
             }
             ServiceCommand::List { service: Some(service), datacenter } => {
                 let endpoints = client.catalog.datacenter(&datacenter).instances(&service).await?;
-                if !datacenter.is_empty() {
+                if datacenter.is_empty() {
+                    outages::warn(&client, streams, |name| name.eq_ignore_ascii_case(&service)).await;
+                } else {
                     let service = service.clone();
                     let first =
                         v1::ServiceInstancesRequest { service, datacenter, limit: 1, ..Default::default() };
@@ -297,6 +302,14 @@ async fn register(
     let replacement = request.clone();
     let (v1::RegisterResponse { index, node, changed, .. }, warning) =
         client.catalog.register_with_warning(request).await?;
+    // An agent passes no warning on. An overview costs more than a registration, so only a split is worth one.
+    let is_told = warning.is_some() && client.host().is_none();
+    if changed
+        && !is_told
+        && client.within(LOOK_WITHIN).stale().mesh.get_split(&name).await.is_ok_and(|it| it.is_some())
+    {
+        outages::warn(client, streams, |service| service.eq_ignore_ascii_case(&name)).await;
+    }
     warn_of_agent(client, streams, &node, warning)?;
     if let Some(replaced) = replaced::find(&before, &node, &id).filter(|_| changed) {
         let old_port = replaced.instance.as_ref().and_then(|it| Some(it.service.as_ref()?.port));

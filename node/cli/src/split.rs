@@ -126,7 +126,13 @@ impl Split {
             }
         }
         let fails_over = resolver.other.get("Failover").is_some_and(|it| !says_nothing(it));
-        let result = if fails_over { "depend on the resolver's Failover" } else { "fail" };
+        let named: Vec<_> = self.shares.iter().map(|it| entries::filter_in(&resolver, &it.version)).collect();
+        let has_successor = !has_instances && !is_empty(&format!("not (({}))", named.join(") or ("))).await;
+        let result = match (fails_over, has_successor) {
+            (true, _) => "depend on the resolver's Failover",
+            (false, true) => "go to the versions that the split doesn't name",
+            (false, false) => "fail",
+        };
         warnings.extend((!has_instances).then(|| format!("so all requests through the mesh will {result}")));
         streams.announce(&warnings, self.yes || has_instances)
     }

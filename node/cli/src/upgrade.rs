@@ -87,6 +87,16 @@ const CORRECTIONS: &[(Feature, &str)] = &[
     (Feature::RegistrationsRestartRemoval, "a registration restarts the removal of a critical instance"),
     (Feature::ShortHeartbeatsCount, "instances with heartbeats of 2 s or less expire"),
     (Feature::DryRunsNeedOpenMode, "the refusal of a dry run under an enforced mode is replicated"),
+    (
+        Feature::OnlySilenceIsHeld,
+        "a hold serves no instance that was seen to fail, and none after the loss of a zone",
+    ),
+    (Feature::HostsAnnounceShutdown, "the instances of a host that shuts down leave lookups at once"),
+    (Feature::UnheardDrainsLast, "a maintenance that begins while its host is cut off lasts"),
+    (
+        Feature::RegistrationsHaveAReserve,
+        "hosts and instances can register although keys have filled the quota",
+    ),
 ];
 
 /// Corrections that begin when the feature level rises from one number to another.

@@ -186,6 +186,15 @@ pub enum Feature {
 
     /// An entry can't begin a dry run while a mode is enforced. Before, only servers refuse to propose one.
     DryRunsNeedOpenMode,
+    /// Only silence counts for a hold. Unless nearly all instances are silent, a hold serves only the services that have
+    /// no healthy instance.
+    OnlySilenceIsHeld,
+    /// A host that shuts down gets a critical check. No server of release 0.6.0 would remove it when the host returns.
+    HostsAnnounceShutdown,
+    /// An instance isn't removed as critical while its silent agent can't know of its maintenance.
+    UnheardDrainsLast,
+    /// Registrations of hosts and instances have a reserve beyond the quota.
+    RegistrationsHaveAReserve,
 }
 
 impl Feature {
@@ -278,7 +287,11 @@ impl Feature {
             | Self::OwnFailuresAreNotHeld
             | Self::LostLocksAreNotHeld => 9,
             // Release 0.7.0.
-            Self::DryRunsNeedOpenMode => 10,
+            Self::DryRunsNeedOpenMode
+            | Self::OnlySilenceIsHeld
+            | Self::HostsAnnounceShutdown
+            | Self::UnheardDrainsLast
+            | Self::RegistrationsHaveAReserve => 10,
         }
     }
 }

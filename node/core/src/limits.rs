@@ -147,6 +147,8 @@ pub const STATE_QUOTA_MIN: u64 = bound(16 << 20, 4 << 10) as u64;
 /// Time after which a changed output of a check is published if the check's status hasn't changed meanwhile.
 /// Default of Consul.
 pub const OUTPUT_TOLD_AFTER: Ttl = Ttl::seconds(300);
+/// Bytes by which registrations may exceed the quota, or an eighth of the quota if that is less.
+pub const REGISTRATION_RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// Smallest number of instances that must become critical to count as a mass failure.
 pub const MASS_FAILURE_MIN: usize = 20;
 /// Percentage of all instances that must be exceeded to count as a mass failure.

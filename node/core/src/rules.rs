@@ -20,6 +20,7 @@ use crate::{
     feature::Feature,
     outcome::{Outcome, Rejection},
     state::State,
+    writer::Writer,
 };
 
 /// Highest feature level that this release supports.
@@ -72,7 +73,7 @@ impl State {
         self
     }
 
-    pub(crate) fn raise_level(&mut self, level: u32) -> Result<Outcome, Rejection> {
+    pub(crate) fn raise_level(&mut self, w: &mut Writer, level: u32) -> Result<Outcome, Rejection> {
         // An unknown level never reaches this point from a log: see `Entry::unknown_rules`.
         if level <= self.feature_level || level > RULES_KNOWN {
             return Err(Rejection::RulesUnsupported {
@@ -94,6 +95,9 @@ impl State {
             self.record_present_lock_holders();
         }
         self.feature_level = level;
+        if begun.contains(&Feature::OnlySilenceIsHeld.level()) {
+            self.forget_observed_failures(w);
+        }
         Ok(Outcome::RulesRaised(level))
     }
 }

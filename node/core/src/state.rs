@@ -278,11 +278,13 @@ impl State {
         // A request that the session check rejects isn't recorded and doesn't extend the session.
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
+        let served = self.served_services();
         let result = first_time.and_then(|()| self.dispatch(&mut w, request, needs.as_deref()));
         if result.is_ok() {
             self.record_lease_users(request, &w.events);
         }
         self.follow_locks(&mut w, request);
+        self.follow_served_services(&mut w, served);
         self.replace_copies(&mut w);
         self.follow_members(&w.events);
         self.follow_hosts(&w.events);
@@ -320,8 +322,9 @@ impl State {
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
         if command.grows(self.feature_level) {
-            self.check_quota()
-                .or_else(|full| self.is_exempt_from_quota(command).then_some(()).ok_or(full))?;
+            let room =
+                if command.is_registration() { self.check_registration_quota() } else { self.check_quota() };
+            room.or_else(|full| self.is_exempt_from_quota(command).then_some(()).ok_or(full))?;
         }
         self.execute(w, author, command)
     }
@@ -356,7 +359,7 @@ impl State {
             Command::SpelledLeaseOpen(spelled) => self.open_spelled_lease(w, spelled),
             Command::CaRootInitial(_) if !self.ca_roots.is_empty() => Ok(Outcome::CaRootExists),
             Command::CaRootSet(root) | Command::CaRootInitial(root) => self.set_ca_root(w, root),
-            Command::RulesRaise(level) => self.raise_level(*level),
+            Command::RulesRaise(level) => self.raise_level(w, *level),
             Command::MemberStatus(report) => self.member_status(w, report),
             Command::MemberRemove(member) => self.member_remove(w, member),
             Command::CatalogTxn(txn) => self.catalog_txn(w, txn),

@@ -130,6 +130,8 @@ fn encode_beat(Beat { cluster, index, lag, since_sync, .. }: &Beat) -> v1::FeedB
         cluster_id: cluster.id.to_string(),
         index: index.0,
         has_leader: lag.is_some(),
+        // Rounded up. Release 0.6.0 sends 0, which so stands for an unknown lag.
+        lag_ms: lag.map_or(0, |lag| (lag.as_millis() + 1).try_into().unwrap_or(u32::MAX)),
         interval_ms: cluster.beat_interval.as_millis().try_into().unwrap_or(u32::MAX),
         since_sync_ms: since_sync.as_millis().try_into().unwrap_or(u64::MAX),
         is_ready: cluster.is_ready,

@@ -48,6 +48,7 @@ pub async fn import(registry: Arc<dyn Registry>) {
         }
         let mut wanted: Vec<_> =
             registry.hub().newest().links().all().map(|link| (link.name.clone(), link.added)).collect();
+        registry.hub().link_confirmations().retain(|name| wanted.iter().any(|(link, _)| **link == *name));
         wanted.retain(|_| server.role == Role::Leader);
         running.retain(|link, task| wanted.contains(link) && task.try_join_next().is_none());
         for (name, added) in wanted {

@@ -7,8 +7,8 @@
 //!  invitation ┘ ◄────────────── Enroll ─────────────── AddLink
 //! ```
 //!
-//! The rules of a copy are in [`spine_core::link`], and the dialects read it through a view. No read waits for this
-//! crate.
+//! The rules of a copy are in [`spine_core::link`], and the dialects read it through a view. Only a `?consistent` read
+//! waits for this crate.
 //!
 //! Invariants:
 //! - A link is up only while everything that a recent beat covers is applied here.

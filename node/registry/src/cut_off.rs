@@ -162,6 +162,10 @@ impl Registry for FailFast {
         self.0.state_capacity()
     }
 
+    async fn refresh_link_confirmations(&self) {
+        self.0.refresh_link_confirmations().await;
+    }
+
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error> {
         self.0.admin(cx, command).await
     }

@@ -8,6 +8,7 @@
 //! returns a [`Woken`], which wakes the waiters when it is dropped. In between, the publisher can respond to
 //! the writers.
 
+pub(crate) mod links;
 mod pause;
 mod range_index;
 mod subscription;
@@ -24,6 +25,8 @@ use parking_lot::{Mutex, RwLock};
 use spine_core::{Change, Event, GovernanceRowId, Index, Revision, ServiceName, State, Topic};
 use tokio::sync::Notify;
 
+#[doc(hidden)]
+pub use self::links::LinkConfirmations;
 use self::range_index::RangeIndex;
 pub use self::{pause::Pause, subscription::Subscription};
 use crate::{fair::Workload, limits, memory::Budget, registry::Error, spool::Spools};
@@ -40,6 +43,7 @@ pub struct Hub {
     memory: Budget,
     spools: Spools,
     workload: Workload,
+    link_confirmations: LinkConfirmations,
     #[cfg(feature = "dialects")]
     publisher: crate::feed::PublisherSlot,
 }
@@ -136,6 +140,7 @@ impl Hub {
             memory,
             spools: Spools::default(),
             workload: Workload::default(),
+            link_confirmations: LinkConfirmations::default(),
             #[cfg(feature = "dialects")]
             publisher: crate::feed::PublisherSlot::default(),
         }
@@ -145,6 +150,12 @@ impl Hub {
     #[doc(hidden)]
     pub fn memory(&self) -> &Budget {
         &self.memory
+    }
+
+    /// Times up to which the copies of links are known to be complete.
+    #[doc(hidden)]
+    pub fn link_confirmations(&self) -> &LinkConfirmations {
+        &self.link_confirmations
     }
 
     /// Recent work of this server's clients.

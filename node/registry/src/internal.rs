@@ -5,6 +5,7 @@ pub mod filter;
 pub mod link;
 pub mod maintenance;
 pub mod registration;
+pub mod shell;
 pub mod snapshot_upload;
 pub mod transaction;
 pub mod user_events;

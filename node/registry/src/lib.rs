@@ -69,6 +69,9 @@ pub mod pace;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod queue;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
+pub mod reach;
 pub mod read;
 pub mod registry;
 #[cfg(feature = "dialects")]

@@ -120,3 +120,5 @@ pub const CUT_OFF_WAIT_MAX: Duration = Duration::from_millis(500);
 pub const USED_CREDENTIALS_MAX: usize = 4_096;
 /// Number of logins for which a server waits for an OIDC provider at the same time.
 pub const PROVIDER_CALLS_MAX: usize = 8;
+/// Instances of services with a split or a resolver that an overview examines for whether callers reach them.
+pub const OUTAGE_INSTANCES_MAX: usize = 20_000;

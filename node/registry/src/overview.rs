@@ -22,6 +22,9 @@ pub use self::{
 use crate::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, View,
     history::{self, History},
+    limits::OUTAGE_INSTANCES_MAX,
+    memory::is_state_full,
+    reach::outages::{self, Outages},
     registry::ServersReport,
 };
 
@@ -44,6 +47,8 @@ pub struct Overview {
     pub chart: Option<CountSeries>,
     /// Summaries of the services.
     pub summaries: ServiceList,
+    /// Services that are down because of their config entries or of maintenance.
+    pub outages: Outages,
     /// Failing services and nodes, the most severe first.
     pub failures: Vec<Failure>,
     /// Number of further ones.
@@ -100,7 +105,7 @@ pub fn of(
     let counts = sees_all.then(|| view.ask(&CountsUntil(view.wall()))).transpose()?;
     let (instances, chart) = counts.map(|answer| answer.value).unzip();
     let [cluster, restart] = cluster(view, status, servers);
-    let upkeep = if is_operator(view) {
+    let mut upkeep = if is_operator(view) {
         let roots = view.ask(&CaRoots)?.value;
         let root_expiry = roots.iter().find(|root| root.active).map(|root| root.root.not_after);
         let mut findings = vec![
@@ -114,7 +119,16 @@ pub fn of(
     } else {
         upkeep::SUBJECTS.map(|subject| Finding::new(subject, None, NEEDS_RIGHT)).into()
     };
+    let outages = outages::all(view, &status.datacenter, &failures.summaries, OUTAGE_INSTANCES_MAX);
+    if outages.unexamined > 0 {
+        let text = format!(
+            "unknown whether callers reach {} services with a split or a resolver",
+            outages.unexamined
+        );
+        upkeep.push(Finding::new("callers", None, text));
+    }
     Ok(Overview {
+        outages,
         cluster,
         restart,
         upkeep,
@@ -126,6 +140,20 @@ pub fn of(
         is_restricted: !sees_all,
         history: history::latest(view, changes)?,
     })
+}
+
+/// Finding for an operator while the cluster refuses new data.
+pub fn full_state(view: &View, registry: &dyn Registry) -> Option<Finding> {
+    let status = registry.status();
+    let remedy = if status.state_bytes > status.state_quota {
+        "raise --state-quota-bytes"
+    } else if is_state_full(registry) {
+        "give the servers more memory"
+    } else {
+        return None;
+    };
+    let text = format!("full, so new data is refused; delete keys, or {remedy}");
+    is_operator(view).then(|| Finding::new("state", Status::Critical, text))
 }
 
 /// Findings on the cluster, and on the restart of a server.

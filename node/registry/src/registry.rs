@@ -101,6 +101,10 @@ pub trait Registry: Send + Sync + 'static {
         None
     }
 
+    /// Brings the hub's confirmations of links up to the leader's. A failure leaves them as they are.
+    #[doc(hidden)]
+    async fn refresh_link_confirmations(&self) {}
+
     /// Executes an administrative command.
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error>;
 }

@@ -59,15 +59,18 @@ pub struct Share {
 
 impl Share {
     pub(crate) fn of_split(own: &str, split: &ServiceSplit) -> Self {
-        let ServiceSubset { service, subset } = &split.to;
-        let is_own = service.is_empty() || service.eq_ignore_ascii_case(own);
-        let target = match (is_own, subset.is_empty()) {
-            (true, true) => own.to_owned(),
-            (true, false) => subset.to_string(),
-            (false, true) => service.to_string(),
-            (false, false) => format!("{service}/{subset}"),
-        };
-        Self { target, hundredths: split.weight, instances: None }
+        Self { target: target_name(own, &split.to), hundredths: split.weight, instances: None }
+    }
+}
+
+/// Name of a subset, after `SERVICE/` if it is that of another service than `own`.
+pub(crate) fn target_name(own: &str, ServiceSubset { service, subset }: &ServiceSubset) -> String {
+    let is_own = service.is_empty() || service.eq_ignore_ascii_case(own);
+    match (is_own, subset.is_empty()) {
+        (true, true) => own.to_owned(),
+        (true, false) => subset.to_string(),
+        (false, true) => service.to_string(),
+        (false, false) => format!("{service}/{subset}"),
     }
 }
 

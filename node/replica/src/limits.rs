@@ -34,6 +34,8 @@ pub const IN_FLIGHT_BYTES_MIN: u64 = 1 << 20;
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// Memory by which leases, locks and changes of registered instances may still make a full state grow.
 pub const UPKEEP_BYTES_MAX: u64 = 16 << 20;
+/// Memory by which new hosts and instances may make it grow besides: about 3,000 instances with a check.
+pub const CATALOG_GROWTH_BYTES_MAX: u64 = 8 << 20;
 
 /// Time without an applied entry, although there are some to apply, after which a server isn't ready.
 pub const APPLY_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -63,11 +65,11 @@ pub const FLUSHES_KEPT_MAX: usize = 4_096;
 pub const CONDITION_BYTES_MAX: usize = 4 << 10;
 /// Readers that may wait for a read index. Each is a request that occupies a connection.
 pub const READERS_WAITING_MAX: usize = 65_536;
-/// Concurrent probes. Each occupies a connection. With the default timeout of 10 s and every target dead, 100
-/// checks a second can still run.
-pub const PROBE_RUNS_MAX: usize = 1_024;
+/// Concurrent probes, in at most a quarter of the process's open files. Each occupies a connection. With the default
+/// timeout and interval of 10 s, so many checks may hang before another one is late.
+pub const PROBE_RUNS_MAX: usize = 4_096;
 /// Concurrent requests to other servers for a second probe after a failed one. Each takes as long as a probe.
-/// With every target dead, 50 a second get an answer.
+/// With every target silent, 50 a second get an answer. That for a refused connection goes first.
 pub const PROBE_QUESTIONS_MAX: usize = 512;
 /// Concurrent probes for other servers: as many as two of them may request. Requests of more than two go to
 /// different servers.

@@ -20,6 +20,7 @@ mod governed;
 mod host_extension;
 mod intake;
 mod lead;
+mod link_copies;
 mod numbers;
 mod operations;
 mod outage;
@@ -59,7 +60,7 @@ use tokio::{
 
 pub(crate) use self::gather::has_many_hosts;
 use self::{
-    admission::{Admission, Authorized},
+    admission::{Admission, Authorized, CatalogGrowth},
     ask::{AnswerReceiver, Envelope, Pending, PendingRequest, RequestQueue},
     barrier::{ReadBarrier, ReadRounds},
     enqueue::LastWrite,
@@ -200,6 +201,7 @@ impl NodeRegistry {
                 state_capacity: None,
                 live_bytes: 0,
                 least_live_bytes: 0,
+                catalog_growth: CatalogGrowth::default(),
             },
             forwarder: Forwarder {
                 leader_client: leader_client.clone(),
@@ -555,6 +557,10 @@ impl Registry for NodeRegistry {
     fn state_capacity(&self) -> Option<u64> {
         let memory = self.condition.majority_memory(&self.consensus, self.settings.identity);
         self.settings.policy.state_capacity(&self.hub.newest(), memory)
+    }
+
+    async fn refresh_link_confirmations(&self) {
+        self.fetch_link_confirmations().await;
     }
 
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error> {

@@ -57,6 +57,9 @@ pub(crate) fn run(options: spine_agent::Options) -> Exit {
         }
         tracing::info!("stopping");
         systemd::stopping();
+        if systemd::is_machine_shutting_down().await {
+            agent.announce_shutdown().await;
+        }
         agent.stop().await;
         Exit::Ok
     })

@@ -139,7 +139,7 @@ fn growth_is_slowed_down_then_refused_until_deletes_have_made_room() {
         assert!(said.starts_with("The state holds ") && said.contains("delete keys or services"), "{said}");
         let service = r#"{"Name":"more","Port":1}"#;
         let url = format!("http://{}/v1/agent/service/register", setting.cluster.http(at));
-        assert_eq!(http::put(&url, service).unwrap().status(), 429);
+        assert_eq!(http::put(&url, service).unwrap().status(), 200, "instances have a reserve");
     }
     setting.until_alarm(true);
     assert_eq!(setting.doctor(), ["fail"; SERVERS]);

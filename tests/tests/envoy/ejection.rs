@@ -1,6 +1,7 @@
-//! Callers from outside can't take a service off a gateway.
+//! No outcome of a request takes a whole service from its callers.
 
 use axum::{Router, extract::Path, http::StatusCode, routing::get};
+use serde_json::json;
 use spine_proto::v1::{ListProxiesRequest, proxies_client::ProxiesClient};
 use spine_tests::spine_process::free_address;
 use tonic::Code;
@@ -53,4 +54,30 @@ fn a_gateway_ejects_only_for_502_to_504_and_never_all_instances() {
     await_stat(admin, "cluster.api.outlier_detection.ejections_active", 1);
     ["504"; 30].into_iter().chain(["200"]).for_each(request);
     assert_eq!(ejections("api"), Some(1));
+}
+
+#[test]
+fn a_slow_url_leaves_the_service_its_instances() {
+    let (mesh, _server) = Mesh::secured();
+    mesh.set_protocol("api", "http");
+    mesh.set_intention("web", "api", "allow");
+    mesh.configure(&json!({"Kind": "service-resolver", "Name": "api", "RequestTimeout": "1s"}));
+    let _instances = ["v1", "v2"].map(|id| {
+        let routes =
+            Router::new().route("/", get(async || ())).route("/report", get(std::future::pending::<()>));
+        let application = Application::serve(routes);
+        mesh.register("api", id, application.address.port());
+        (mesh.sidecar(id, ""), application)
+    });
+    let [upstream, admin] = [(); 2].map(|()| free_address());
+    mesh.register("web", "web", 0);
+    let _caller = mesh.sidecar("web", &format!("--upstream api={} --admin-bind {admin}", upstream.port()));
+    await_stat(admin, "cluster.api.membership_healthy", 2);
+    await_stat(admin, "listener_manager.workers_started", 1);
+
+    for _ in 0..6 {
+        assert_eq!(arrival(upstream, "GET /report"), "504");
+    }
+    await_stat(admin, "cluster.api.outlier_detection.ejections_active", 2);
+    assert_eq!(arrival(upstream, "GET /"), "200");
 }

@@ -43,6 +43,7 @@ fn callers_find_the_copy_until_it_is_too_old() {
                 (format!("{GET}/health/service/api"), "[] 200"),
                 (format!("{GET}/health/service/db?dc=west"), "[] 200"),
                 (format!("{GET}/health/service/api?dc=WEST"), "No path to datacenter 500"),
+                (format!("{GET}/catalog/services?dc=west\\&consistent"), r#"{"api":[]} 200"#),
                 (format!("{GET}/kv/a?dc=west"), " 501"),
                 (format!("{GET}/query/api/execute"), r#""Datacenter":"west","Failovers":1"#),
                 (format!("{DIG} +short api.service.west.consul"), "10.2.0.1"),
@@ -67,11 +68,13 @@ fn callers_find_the_copy_until_it_is_too_old() {
             async { Client::connect("127.0.0.1:8502")?.resolver("api").datacenter("west").start().await };
         let resolver = runtime.block_on(start).unwrap();
         site.must(WEST, "spine service register api --id a2 --address 10.2.0.3 --port 80");
+        site.says(0, EAST, &format!("{GET}/health/service/api?dc=west\\&consistent"), "10.2.0.3");
         wait::until_true("the resolver has both", WITHIN, || resolver.registered() == 2);
 
         site.must(WEST, "spine link export east --services db");
         site.until_printed(HOST, &format!("{GET}/catalog/services?dc=west"), r#"{"db":[]} 200"#);
         site.must(WEST, "spine identity revoke cluster east");
+        site.says(0, EAST, &format!("{GET}/catalog/services?dc=west\\&consistent"), " 500");
         site.until_printed(EAST, "spine link list", "unavailable");
         for machine in [EAST, HOST] {
             site.says(

@@ -17,7 +17,7 @@ const OURS: &[(&str, &str)] = &[
     ("model", "core"),
     ("client", "file proto"),
     ("identity", "core file grant model proto"),
-    ("registry", "core model grant"),
+    ("registry", "core model grant proto"),
     ("consul", "core model registry"),
     ("dns", "core registry"),
     ("etcd", "core registry etcd-proto"),

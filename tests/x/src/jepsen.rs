@@ -45,6 +45,7 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
         on_mesh(workspace),
         on_holders(workspace),
         on_tasks(workspace),
+        on_truth(workspace),
     ];
     stages.extend((1..=5).map(|seed| on_hosts(workspace, seed)));
     stages
@@ -79,6 +80,12 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
     Stage::tool("jepsen, holders", command(workspace, &arguments))
 }
 
+/// The events of an ordinary week that take no lease to show, without a peer.
+pub(crate) fn on_truth(workspace: &Workspace) -> Stage {
+    let events = "--event=deployment_without_deregistration,hang,rollout,upgrade";
+    with_envoy(workspace, "jepsen, truth", &["truth", "--target=spine", "--seed=1", events])
+}
+
 /// Two of the manual's tasks on a secure cluster, as an operator types them.
 pub(crate) fn on_tasks(workspace: &Workspace) -> Stage {
     Stage::tool("jepsen, operate", command(workspace, &["operate", "--task=rotate,restore"]))
@@ -87,8 +94,12 @@ pub(crate) fn on_tasks(workspace: &Workspace) -> Stage {
 /// Traffic through real sidecars, while servers are killed, paused and cut off.
 pub(crate) fn on_mesh(workspace: &Workspace) -> Stage {
     let arguments = ["run", "--workload", "mesh", "--time", "45s", "--fault", "kill,pause,partition,route"];
-    let (mut run, envoy) = (command(workspace, &arguments), envoy(workspace));
-    Stage::prepared("jepsen, mesh", move || {
+    with_envoy(workspace, "jepsen, mesh", &arguments)
+}
+
+fn with_envoy(workspace: &Workspace, name: &'static str, arguments: &[&str]) -> Stage {
+    let (mut run, envoy) = (command(workspace, arguments), envoy(workspace));
+    Stage::prepared(name, move || {
         run.env("SPINE_ENVOY_BINARY", envoy()?);
         Ok(run)
     })

@@ -96,7 +96,7 @@ def lookup(name: str, version: str | None = None, datacenter: str | None = None)
     healthy = passing(name, of_version(name, instances, version, answer.visibility))
     if is_plain and split.could_matter(healthy):
         with suppress(SpineError):
-            healthy = split.apply(split.shares_in(name, (yield split.request(name))), healthy)
+            healthy = split.apply(split.shares_in(name, (yield split.request(name))), healthy, instances)
     return choose(sharing(healthy)).url
 
 

@@ -136,7 +136,7 @@ class Service:
         if version is not None or not self._shares:
             return healthy
         if self._sharing is None:
-            self._sharing = split.apply(self._shares, healthy)
+            self._sharing = split.apply(self._shares, healthy, instances)
         return self._sharing
 
     def _awaiting_probe(self, healthy: Sequence[Instance], now: float) -> Instance | None:

@@ -18,8 +18,14 @@ FIRST_READ_MAX = 2.0
 
 # Key in the metadata of a split. With the value `true`, the names of its subsets are versions for lookups.
 _LOOKUPS = "spine-lookups"
+# The same for a split that doesn't outlive its versions.
+_ENDS_WITH_VERSIONS = "spine-ends-with-versions"
 # Weight of an instance for each percent of the calls.
 _WEIGHT_PER_PERCENT = 1_000_000
+
+
+class _EndingShares(dict[str, float]):
+    """Shares that end with their versions: then the versions that they don't name get the calls."""
 
 
 def request(name: str) -> Request:
@@ -36,18 +42,22 @@ def shares_in(name: str, answer: Answer) -> Shares:
     """Decodes the response to `request`. There are no shares if the split is missing, forbidden or unreadable."""
     try:
         entry = answer.done().json()
-        if (entry.get("Meta") or {}).get(_LOOKUPS) != "true":
+        meta = entry.get("Meta") or {}
+        if meta.get(_LOOKUPS) != "true":
             return {}
         own = (split for split in entry["Splits"] if (split.get("Service") or name).lower() == name.lower())
-        return {split["ServiceSubset"]: float(split.get("Weight") or 0) for split in own if split.get("ServiceSubset")}
+        named = (split for split in own if split.get("ServiceSubset"))
+        shares = {split["ServiceSubset"]: float(split.get("Weight") or 0) for split in named}
+        return _EndingShares(shares) if meta.get(_ENDS_WITH_VERSIONS) == "true" else shares
     except (SpineError, AttributeError, KeyError, TypeError, ValueError):
         return {}
 
 
-def apply(shares: Shares, healthy: Sequence[Instance]) -> Sequence[Instance]:
+def apply(shares: Shares, healthy: Sequence[Instance], registered: Sequence[Instance] = ()) -> Sequence[Instance]:
     """Gives healthy instances the weights by which each version gets its share, and leaves out those without a share.
 
-    If none has a share, all stay as they are.
+    If none has a share, all stay as they are. But if no `registered` instance has one either, shares that end with
+    their versions leave only the versions that they don't name.
     """
     percents = [0.0] * len(healthy)
     for version, percent in shares.items():
@@ -59,4 +69,9 @@ def apply(shares: Shares, healthy: Sequence[Instance]) -> Sequence[Instance]:
         for instance, percent in zip(healthy, percents)
         if percent > 0
     ]
-    return sharing or healthy
+    if sharing or not isinstance(shares, _EndingShares):
+        return sharing or healthy
+    with_share = [version for version, percent in shares.items() if percent > 0]
+    if any(instance.is_version(version) for instance in (*healthy, *registered) for version in with_share):
+        return healthy
+    return [instance for instance in healthy if not any(map(instance.is_version, shares))] or healthy

@@ -1,6 +1,6 @@
 //! Consul's requests for the instances of a service, answered from the copy.
 
-use std::{io, pin::pin, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -9,11 +9,12 @@ use spine_consul::{
     host::{RIGHTS, Statement},
     instances::{CopyFacts, CopyRequest},
 };
-use spine_core::Index;
+use spine_core::{Endpoint, Index, WallTime};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
     CopyKey,
+    last::{LastList, ListFacts, ListId},
     table::{Availability, Lookup, Snapshot},
 };
 use crate::{
@@ -108,27 +109,19 @@ impl<'a> CopyRead<'a> {
         let body = if let Some(body) = bodies.find(question, snapshot.version, now) {
             body
         } else {
-            let mut writer = BodyWriter(bodies.room.buffer());
-            self.request.write(&snapshot.endpoints, &snapshot.datacenter, &mut writer).ok()?;
-            let body = writer.0.into_bytes();
+            let body = bodies.encode(&self.request, &snapshot.endpoints, &snapshot.datacenter)?;
             bodies.keep(question, snapshot.version, body.clone(), now);
             body
         };
-        let headers = self.request.headers(CopyFacts {
+        let facts = CopyFacts {
             index: Index(snapshot.index),
             last_contact: snapshot.promise.last_contact,
             is_restricted: snapshot.is_restricted,
             allows_by_default: snapshot.promise.allows_by_default,
-        });
-        let mut answer = Answer { status: StatusCode::OK, headers, body };
-        if snapshot.credential_expires.is_some() {
-            // The kept response ends with its credential.
-            let statement = Statement { expires: snapshot.credential_expires, ..Statement::default() };
-            answer
-                .headers
-                .insert(RIGHTS, HeaderValue::from_bytes(&serde_json::to_vec(&statement).ok()?).ok()?);
-        }
-        self.host.memory.keep_answer(question, &answer);
+        };
+        let mut answer = response(&self.request, facts, snapshot.credential_expires, body)?;
+        // It is older than the list, and would return once that is dropped.
+        self.host.memory.forget_answer(question);
         let age = u64::try_from(snapshot.age.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
         answer.headers.insert(COPY_AGE, age.into());
         self.host.servers.copies.table().http_answers += 1;
@@ -188,12 +181,50 @@ impl<'a> CopyRead<'a> {
     }
 }
 
+impl Host {
+    /// Brings the kept response to a lookup up to the service's last list, whichever form of lookup has brought that.
+    pub(crate) fn renew_from_last_list(&self, question: &Question, bodies: &Bodies) -> Option<()> {
+        let request = CopyRequest::of_any_age(&question.content)?;
+        let LastList { endpoints, facts, age, .. } =
+            self.last_list(&ListId::new(&request.service, question.credential.clone()))?;
+        let ListFacts { index, is_restricted, credential_expires, datacenter, allows_by_default } = facts;
+        let shown =
+            CopyFacts { index: Index(index), last_contact: Duration::ZERO, is_restricted, allows_by_default };
+        let make = || {
+            response(&request, shown, credential_expires, bodies.encode(&request, &endpoints, &datacenter)?)
+        };
+        request.is_for(&datacenter).then(|| self.memory.keep_if_newer(question, index, age, make))
+    }
+}
+
+fn response(
+    request: &CopyRequest,
+    facts: CopyFacts,
+    expires: Option<WallTime>,
+    body: Bytes,
+) -> Option<Answer> {
+    let mut headers = request.headers(facts);
+    if expires.is_some() {
+        // A kept response ends with its credential.
+        let statement = serde_json::to_vec(&Statement { expires, ..Statement::default() }).ok()?;
+        headers.insert(RIGHTS, HeaderValue::from_bytes(&statement).ok()?);
+    }
+    Some(Answer { status: StatusCode::OK, headers, body })
+}
+
 impl Bodies {
     pub(crate) fn new() -> Self {
         Self {
             room: Room::new(AGENT_COPY_BODIES_BYTES_MAX),
             recent: Cache::new(AGENT_COPY_BODIES_BYTES_MAX / 4).into(),
         }
+    }
+
+    /// `None` if there is no room for the body, or the request's filter takes too long.
+    fn encode(&self, request: &CopyRequest, endpoints: &[Arc<Endpoint>], datacenter: &str) -> Option<Bytes> {
+        let mut writer = BodyWriter(self.room.buffer());
+        request.write(endpoints, datacenter, &mut writer).ok()?;
+        Some(writer.0.into_bytes())
     }
 
     fn find(&self, question: &Question, list_version: u64, now: Instant) -> Option<Bytes> {

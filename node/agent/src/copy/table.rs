@@ -14,6 +14,7 @@
 //! - That time is after the end of each write through this agent that preceded the lookup.
 //! - Its index is no lower than one that a server has given a program for the same service and credential.
 
+mod outage;
 #[cfg(test)]
 mod tests;
 
@@ -26,13 +27,19 @@ use tokio::{
     time::Instant,
 };
 
-use super::{CopyKey, CopyStatus, list::List};
+use super::{
+    CopyKey, CopyStatus,
+    last::{LastList, ListFacts, ListId},
+    list::List,
+};
 use crate::{
     cache::Cache,
+    kept::Age,
     limits::{
         AGENT_COPIES_BYTES_MAX, AGENT_COPIES_MAX, AGENT_COPY_DELAY_MAX, AGENT_COPY_IDLE_MAX,
-        AGENT_COPY_LAG_MAX,
+        AGENT_COPY_LAG_MAX, AGENT_LAST_LISTS_BYTES_MAX,
     },
+    memory::Unsaved,
 };
 
 /// Time for which a blocking query waits for the answer to a sync, before it goes to a server.
@@ -55,6 +62,8 @@ const SUSPENSION: Duration = Duration::from_millis(500);
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// A waiting query looks at its list once in each lag, so a list that is unused for longer has none.
 const WATCHED_WITHIN: Duration = AGENT_COPY_LAG_MAX.saturating_mul(2);
+/// Memory of a kept list beside its rows.
+const EMPTY_LIST_BYTES: usize = 512;
 /// A longer credential gets no copy, so that each subscription fits into a request.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
@@ -64,11 +73,17 @@ pub(crate) struct Table {
     keys: HashMap<u64, CopyKey>,
     /// Hashes of the keys that were looked up and have no entry.
     candidates: Cache<u64, Candidate>,
+    /// Lists whose subscriptions have ended, and those from the disk.
+    unfollowed: Cache<ListId, LastList>,
+    /// Most urgent change of the lists that isn't on disk.
+    pub(crate) unsaved: Unsaved,
     /// Source of the numbers of subscriptions, syncs and versions.
     counter: u64,
     bytes: usize,
     feed: Option<Feed>,
     cluster_id: String,
+    /// Name of the datacenter, also after the end of the feed.
+    datacenter: Arc<str>,
     /// Greatest index that a list or a beat of this cluster has had.
     index: u64,
     promise: Option<Freshness>,
@@ -90,7 +105,10 @@ pub(crate) struct Table {
 
 struct Entry {
     id: u64,
+    list_id: ListId,
     list: List,
+    /// Newest promise that has covered the list. `None` if a server has given a much newer answer since.
+    confirmed: Option<Freshness>,
     /// Number that changes with the list.
     version: u64,
     /// Sync that has followed its subscription in the present stream. `None` until that is sent.
@@ -117,7 +135,6 @@ pub(crate) type FeedWaker = Arc<Notify>;
 
 struct Feed {
     carrier: FeedWaker,
-    datacenter: Arc<str>,
     /// Subscriptions that the server has, and must end.
     dropped: Vec<u64>,
     wants_sync: bool,
@@ -196,10 +213,13 @@ impl Default for Table {
             entries: HashMap::new(),
             keys: HashMap::new(),
             candidates: Cache::new(4 * AGENT_COPIES_MAX),
+            unfollowed: Cache::new(AGENT_LAST_LISTS_BYTES_MAX),
+            unsaved: Unsaved::Nothing,
             counter: 0,
             bytes: 0,
             feed: None,
             cluster_id: String::new(),
+            datacenter: "".into(),
             index: 0,
             promise: None,
             last_promise: None,
@@ -273,7 +293,7 @@ impl Table {
             is_restricted: head.is_restricted,
             has_only_ipv4: entry.list.has_only_ipv4(),
             credential_expires: head.credential_expires,
-            datacenter: feed.datacenter.clone(),
+            datacenter: self.datacenter.clone(),
             promise,
             age: now - promise.complete,
         })
@@ -285,7 +305,7 @@ impl Table {
     }
 
     pub(super) fn datacenter(&self) -> Option<&str> {
-        self.feed.as_ref().map(|feed| &*feed.datacenter)
+        self.feed.as_ref().map(|_| &*self.datacenter)
     }
 
     pub(super) fn written(&self) -> Option<Instant> {
@@ -392,7 +412,9 @@ impl Table {
         self.counter += 1;
         let entry = Entry {
             id: self.counter,
+            list_id: ListId::of(key),
             list: List::default(),
+            confirmed: None,
             version: 0,
             first_sync: None,
             forwarded: before,
@@ -419,15 +441,20 @@ impl Table {
     ) {
         self.detach(now);
         if self.cluster_id != cluster_id {
+            // The lists from the disk are there before the first feed.
+            if !self.cluster_id.is_empty() {
+                self.forget_last(|_| true);
+            }
             cluster_id.clone_into(&mut self.cluster_id);
             (self.index, self.bytes, self.last_promise) = (0, 0, None);
             for entry in self.entries.values_mut() {
                 (entry.list, entry.forwarded, entry.shown) = (List::default(), None, 0);
+                entry.confirmed = None;
             }
         }
+        self.datacenter = datacenter;
         let feed = self.feed.insert(Feed {
             carrier: carrier.clone(),
-            datacenter,
             dropped: Vec::new(),
             wants_sync: false,
             open_sync: None,
@@ -527,6 +554,7 @@ impl Table {
         } else if update.complete {
             self.counter += 1;
             entry.version = self.counter;
+            self.unsaved = self.unsaved.max(Unsaved::NewerResponse);
             self.index = self.index.max(update.index);
             entry.changed.notify_waiters();
             if self.is_large_fleet {
@@ -579,6 +607,7 @@ impl Table {
             allows_by_default: beat.allows_by_default,
         });
         (self.last_promise, self.promised_until) = (self.promise, Some(until));
+        self.confirm_lists(sync.number);
         if answered.is_some() || before.is_none_or(|before| before.until <= now) {
             self.wake_all();
         }
@@ -607,6 +636,14 @@ impl Table {
             return;
         };
         self.bytes -= entry.list.bytes();
+        // A list is barred if its credential is refused, or if its changes couldn't be followed.
+        if barred_until.is_some() {
+            self.unfollowed.remove(&entry.list_id);
+            self.unsaved =
+                self.unsaved.max(entry.confirmed.map_or(Unsaved::Nothing, |_| Unsaved::OtherQuestions));
+        } else if let Some(list) = entry.last(&self.datacenter) {
+            self.keep_last(entry.list_id.clone(), list);
+        }
         if let Some(end) = barred_until {
             self.candidates.insert(self.entries.hasher().hash_one(&key), Candidate::BarredUntil(end), 1);
         }
@@ -626,6 +663,23 @@ impl Table {
 }
 
 impl Entry {
+    /// `None` until a leader has confirmed the list.
+    fn last(&self, datacenter: &Arc<str>) -> Option<LastList> {
+        let (head, promise) = self.list.head.zip(self.confirmed)?;
+        Some(LastList {
+            endpoints: self.list.endpoints.clone(),
+            facts: ListFacts {
+                index: head.index.max(self.shown),
+                is_restricted: head.is_restricted,
+                credential_expires: head.credential_expires,
+                datacenter: datacenter.clone(),
+                allows_by_default: promise.allows_by_default,
+            },
+            age: Age::of(Duration::ZERO, promise.complete),
+            bytes: self.list.bytes() + EMPTY_LIST_BYTES,
+        })
+    }
+
     /// Index with which the list is shown. A server's index of an unchanged list may rise without an event.
     fn index(&self) -> u64 {
         let own = self.list.head.map_or(0, |head| head.index.max(1));

@@ -254,7 +254,8 @@ impl HostRows<'_> {
 
     /// True if the maintenance of an instance was begun at a server. A request that replaces checks would end it.
     fn has_others_maintenance(self, instance: &InstanceId) -> bool {
-        self.maintenances(instance).any(|id| !self.offers.checks.contains_key(id))
+        self.maintenances(instance)
+            .any(|id| self.offers.checks.get(id).is_none_or(|it| it.source.origin == Origin::Adopted))
     }
 
     /// Checks in the catalog that put an instance into maintenance.

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use spine_consul::offer::{CheckOffer, Put, ServiceOffer};
-use spine_core::Index;
+use spine_core::{Check, Index};
 
 use super::{Offer, Offers, Origin, Row, SidecarOffer, Source};
 use crate::catalog::Catalog;
@@ -81,10 +81,26 @@ impl Offers {
                 offer.content = ServiceOffer::clone(&offer.content).with_tags(&row.service.tags).into();
             }
         }
+        self.learn_maintenances(catalog);
         self.learn_sidecars(catalog);
         self.accept_listed(catalog);
         for retired in self.retired.iter_mut().filter(|retired| !catalog.has(&retired.row)) {
             retired.pending = None;
+        }
+    }
+
+    /// Offers the maintenances that were begun at a server, so that an instance which returns to the catalog is still
+    /// drained. Their end at a server leaves a tombstone, like that of any offer.
+    fn learn_maintenances(&mut self, catalog: &Catalog) {
+        for row in catalog.checks.values().filter(|row| is_begun_at_server(row)) {
+            let id = &row.definition.id;
+            let is_being_ended =
+                self.retired.iter().any(|it| it.pending.is_some() && it.row == Row::Check(id.clone()));
+            let is_own = row.definition.service.as_ref().is_none_or(|id| self.services.contains_key(id));
+            let is_free = self.checks.get(id).is_none_or(|offer| offer.source.origin == Origin::Adopted);
+            if let Some(check) = CheckOffer::of_row(row).filter(|_| is_own && is_free && !is_being_ended) {
+                self.put_check(check, Source::new(Origin::Adopted, None, Some(catalog.node_created)));
+            }
         }
     }
 
@@ -155,10 +171,9 @@ impl Offers {
         // A heartbeat to a service without checks creates one, whose id may have been offered once.
         let is_implicit =
             |row: &Row| matches!(row, Row::Check(id) if catalog.checks.get(id).is_some_and(|it| it.implicit));
-        // An operator may begin a maintenance at a server, which then gives it an output.
         let is_operators = |row: &Row| {
             let Row::Check(id) = row else { return false };
-            id.is_maintenance() && catalog.checks.get(id).is_some_and(|it| !it.output.is_empty())
+            catalog.checks.get(id).is_some_and(|row| is_begun_at_server(row))
         };
         let is_there = |row, is_pending: bool| {
             if catalog.has(row) {
@@ -236,6 +251,11 @@ impl Offers {
             }
         }
     }
+}
+
+/// True for a maintenance that an operator has begun at a server. Only such a one has an output.
+fn is_begun_at_server(check: &Check) -> bool {
+    check.definition.id.is_maintenance() && !check.output.is_empty()
 }
 
 fn check_step(offer: &Offer<CheckOffer>, catalog: &Catalog) -> Option<Step> {

@@ -640,3 +640,33 @@ async fn an_option_turns_the_copy_off() {
     }
     assert_eq!(pair.status().await["Lists"], 0);
 }
+
+/// Each form of a lookup gets the newest list, also one that was last asked when the list was another.
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_server_all_forms_of_a_lookup_have_the_newest_list() {
+    const CACHED: &str = "/v1/health/service/web?passing&cached";
+    let pair = Pair::start(&[]).await;
+    pair.set_port(1).await;
+    assert_eq!(port(&get(pair.local(), CACHED).await), 1);
+    pair.resolve("SRV web.service.consul").await;
+    pair.set_port(2).await;
+    pair.resolve_copied("A web.service.consul").await;
+    let has_new_port = async || Some(pair.copied(STALE).await).filter(|list| port(list) == 2);
+    wait::until(PATIENCE, has_new_port).await.unwrap();
+
+    pair.set(Fault::Deaf);
+    let is_repeated =
+        |response: &Response| response.header("x-cache") == Some("HIT") && !is_from_copy(response);
+    wait::until(PATIENCE, async || Some(get(pair.local(), STALE).await).filter(is_repeated)).await.unwrap();
+    for path in [CACHED, "/v1/health/service/web?passing=true&stale", "/v1/health/service/web"] {
+        assert_eq!(port(&get(pair.local(), path).await), 2, "{path}");
+    }
+    assert_eq!(get(pair.local(), "/v1/catalog/service/web").await.json()[0]["ServicePort"], 2);
+    let (records, _) = pair.resolve("SRV web.service.consul").await;
+    assert!(records.iter().any(|record| record.contains("SRV 1 1 2 ")), "{records:?}");
+    let (records, _) = pair.resolve("AAAA web.service.consul").await;
+    assert!(records[0].contains("NoError"), "{records:?}");
+    for path in ["/v1/health/service/web?max_stale=1s", "/v1/health/service/web?consistent"] {
+        assert_eq!(get(pair.local(), path).await.status, 500, "{path}");
+    }
+}

@@ -6,6 +6,7 @@ mod cut_off;
 mod generated;
 mod grpc_clients;
 mod host_agent;
+mod host_state;
 mod large;
 mod log;
 mod mock_cluster;

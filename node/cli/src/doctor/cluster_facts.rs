@@ -23,6 +23,8 @@ pub(crate) struct ClusterFacts {
     pub(super) mirror: Result<Option<v1::MirrorStatus>, Obstacle>,
     /// Links to other clusters.
     pub(super) links: Result<Vec<v1::Link>, Obstacle>,
+    /// Services that callers don't reach, because of their config entries or of maintenance.
+    pub(super) outages: Result<Vec<v1::FailingSubject>, Obstacle>,
     /// Syncs of Kubernetes' services.
     pub(super) syncs: Result<Vec<spine_kubernetes::Status>, Obstacle>,
     /// State of the cluster's CA.

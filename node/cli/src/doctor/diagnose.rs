@@ -64,6 +64,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         mesh::dormant_settings,
         backups::schedule,
         state::mass_failure,
+        state::outages,
         mirror::copies,
         links::statuses,
         syncs::statuses,

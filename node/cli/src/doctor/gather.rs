@@ -64,7 +64,7 @@ async fn gather_through(
     let ca = async { if has_quorum { identities.ca().await } else { Err(Error::NoLeader) } };
     let used = UsedCredentials::read(connection, client);
     let links = stale.links();
-    let (servers, mut mirror, links, syncs, ca, governance, used, mesh) = tokio::join!(
+    let (servers, mut mirror, links, syncs, ca, governance, used, mesh, outages) = tokio::join!(
         servers,
         stale.admin.mirror(),
         links.list(),
@@ -72,7 +72,8 @@ async fn gather_through(
         ca,
         stale.governance.status(),
         used,
-        stale.mesh.ca()
+        stale.mesh.ca(),
+        crate::outages::read(client)
     );
     let exposed_secrets = match &governance {
         Ok(status) if status.dry_run => stale.secrets.list("").await.map(|secrets| secrets.len()),
@@ -89,6 +90,7 @@ async fn gather_through(
         voters: listed.voters.map(|voters| voters as usize),
         mirror: mirror.map_err(Obstacle::from),
         links: links.map_err(Obstacle::from),
+        outages: outages.map_err(Obstacle::from),
         syncs: syncs.map_err(Obstacle::from),
         ca: ca.map_err(Obstacle::from),
         mesh_root_expires_ms: mesh_root.map(|root| root.not_after_ms),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use spine_client::{Client, Mesh};
 use spine_model::config_entry::edit::{ProxyDefaults, Resolver, ServiceDefaults, Splitter, Subset};
 pub(crate) use spine_model::config_entry::edit::{percent, version};
-use spine_proto::split::LOOKUPS;
+use spine_proto::split::{ENDS_WITH_VERSIONS, LOOKUPS};
 
 use crate::{Streams, config::EditedEntry, exit::Failure, print::Row};
 
@@ -23,7 +23,9 @@ pub(crate) fn shares(splitter: &Splitter) -> Vec<Share> {
     splitter.splits.iter().map(|split| Share { version: split.name(), percent: split.percent() }).collect()
 }
 
+/// Sets the shares of versions, and lets the split end with them.
 pub(crate) fn set_shares(splitter: &mut Splitter, shares: &[Share]) {
+    splitter.meta.insert(ENDS_WITH_VERSIONS.into(), "true".into());
     splitter.set_shares(shares.iter().map(|share| (share.version.as_str(), share.percent)));
 }
 

@@ -1,6 +1,6 @@
-//! Check failures: checks that became critical because a server found it out, by a failed probe or by missing
-//! reports. A critical status that a client reports or registers doesn't count. The instances of a host whose
-//! lease has run out count as failed too.
+//! Check failures: checks that became critical because the servers heard nothing, neither a report nor a response to a
+//! probe. The instances of a host whose lease has run out count as failed too. Before level 10, so does every failed
+//! probe, and every expired TTL.
 
 use std::ops::Range;
 

@@ -27,6 +27,9 @@ use crate::{
 
 /// Beginning of the output of a TTL check that got no report in time, as in Consul.
 pub const TTL_EXPIRED: &str = "TTL expired";
+/// Beginning of the output of a probe that got neither a response nor a refusal. It is part of the output because rows,
+/// reports and the messages between servers all carry that, at every feature level.
+pub const NO_RESPONSE: &str = "No response";
 
 /// Row of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]

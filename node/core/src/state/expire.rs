@@ -110,8 +110,9 @@ impl State {
             self.deadlines.set(DeadlineKey::Critical(key.clone()), at);
             return;
         }
+        let must_stay = |key: InstanceKey| self.is_held_with_host(&key) || self.has_unheard_drain(&key);
         if let Some(after) = check.definition.deregister_after
-            && (self.is_suspect(key) || check.instance_key().is_some_and(|key| self.is_held_with_host(&key)))
+            && (self.is_suspect(key) || check.instance_key().is_some_and(must_stay))
         {
             // The time starts again, because it isn't known whether the instance was really down.
             self.deadlines.set(DeadlineKey::Critical(key.clone()), w.time.after(after));

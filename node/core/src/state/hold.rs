@@ -1,9 +1,12 @@
-//! Mass failures. If a large part of all instances becomes critical at once, the network between the servers
-//! and the services is more likely to be broken than the services. So the failure is held: the critical
-//! instances count as *suspects*.
+//! Mass failures. If a large part of all instances falls silent at once, the network between the servers and the
+//! services may be broken, and not the services. So the failure is held: the silent instances count as *suspects*.
 //!
-//! - If less than half of a service's instances would remain, its suspects are shown as passing.
+//! - A service without a healthy instance gets its suspects, shown as passing. Its callers have nothing to lose.
+//! - If more than two thirds of all instances are suspects, the fault is most likely at the servers. Then a service
+//!   gets its suspects as soon as less than half of its instances are left. Before level 10, that holds in any hold.
 //! - No suspect is deregistered for being critical.
+//!
+//! Only [silence](State::is_silence) makes a suspect. A failure that somebody has observed takes effect.
 //!
 //! Sessions, locks and leases end as usual. So a suspect that may have [lost a role](roles) is never shown as
 //! passing. A hold ends when few suspects remain, when an operator releases it, or after a time limit.
@@ -22,11 +25,11 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::{
-    command::Status,
+    command::{CheckKind, Status},
     deadline::DeadlineKey,
     event::Change,
     feature::Feature,
-    health::{Check, CheckFailure, CheckFailures},
+    health::{Check, CheckFailure, CheckFailures, NO_RESPONSE},
     id::{CheckKey, InstanceKey, ServiceName},
     limits,
     mesh::SIDECAR_SUFFIX,
@@ -60,6 +63,13 @@ enum HoldScope {
     Service(ServiceName),
 }
 
+/// Services that get their suspects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ServedServices {
+    WithoutHealthyInstance,
+    WithLessThanHalfLeft,
+}
+
 impl State {
     /// Mass failure that is held now, if any.
     pub fn hold(&self) -> Option<Hold> {
@@ -91,13 +101,15 @@ impl State {
         Outcome::HoldReleased { suspects: suspects as u64 }
     }
 
-    /// Records that a server found a check to be critical that wasn't critical before. Begins a hold if this
-    /// makes a mass failure.
+    /// Records that a probe or an expired TTL has made a check critical. Begins a hold if this makes a mass failure.
     pub(super) fn record_check_failure(&mut self, w: &mut Writer, check: &Check) {
         let Some(instance) = check.definition.service.clone() else {
             return;
         };
         if !self.has(Feature::MassFailuresAreHeld) || self.hold_limit() == Ttl(0) {
+            return;
+        }
+        if self.has(Feature::OnlySilenceIsHeld) && !self.is_silence(check) {
             return;
         }
         self.drop_old_failures(w);
@@ -110,6 +122,34 @@ impl State {
         self.widen_hold(w);
     }
 
+    /// True if a check has failed although nobody has observed its instance. On a host with an agent only the lease
+    /// tells silence: while that runs, a timeout or a missed report is the agent's observation.
+    pub(super) fn is_silence(&self, check: &Check) -> bool {
+        match check.definition.kind {
+            CheckKind::Ttl(_) => self.host_lease(&check.node).is_none(),
+            CheckKind::External | CheckKind::Http(_) | CheckKind::Tcp(_) | CheckKind::Grpc(_) => {
+                !check.details.on_host && check.output.starts_with(NO_RESPONSE)
+            }
+        }
+    }
+
+    /// Stops counting the failures that somebody has observed. Levels before 10 have recorded them.
+    pub(crate) fn forget_observed_failures(&mut self, w: &mut Writer) {
+        let before = self.held_services();
+        let failed = self.check_failures.rows.iter().filter_map(|(key, _)| self.health.check(key));
+        let observed = failed.filter(|check| !self.is_silence(check));
+        for check in observed.map(|check| check.key()).collect::<Vec<_>>() {
+            self.check_failures.remove(&check);
+        }
+        // A service that keeps some suspects may have lost others.
+        let after = self.held_services();
+        for service in before {
+            let is_held = after.contains(&service);
+            w.emit(Change::Hold(service, is_held));
+        }
+        self.narrow_hold(w);
+    }
+
     /// Counts a failed instance for its service.
     pub(super) fn count_failure_for(&mut self, instance: InstanceKey, service: &ServiceName) {
         self.check_failures.set_service(instance, with_sidecars(service));
@@ -118,7 +158,10 @@ impl State {
     /// Begins or widens a hold if the failures justify it. A further failure never ends or narrows a hold,
     /// even if the number of all instances has grown.
     pub(super) fn widen_hold(&mut self, w: &mut Writer) {
-        if self.check_failures.most_lost_on_one_host() > 0 && self.wider_scope().is_some() {
+        if !self.has(Feature::OnlySilenceIsHeld)
+            && self.check_failures.most_lost_on_one_host() > 0
+            && self.wider_scope().is_some()
+        {
             self.drop_failures_known_to_agents();
         }
         if let Some(scope) = self.wider_scope() {
@@ -149,7 +192,7 @@ impl State {
         }
     }
 
-    /// Stops counting a check for holds: it was removed, has recovered, or its instance has reported the failure.
+    /// Stops counting a check for holds: it was removed, has recovered, or somebody has observed the failure.
     pub(super) fn forget_check_failure(&mut self, w: &mut Writer, check: &CheckKey) {
         let was_suspect = self.is_suspect(check);
         self.check_failures.remove(check);
@@ -222,18 +265,51 @@ impl State {
 
     /// Scope of the hold that the recorded failures justify. `None` if they are no mass failure.
     fn mass_failure(&self) -> Option<HoldScope> {
-        let failed = self.check_failures.instances();
-        let all = self.catalog.instances.len();
-        let Some((service, of_service)) = self.check_failures.worst_service() else {
-            return is_mass(failed, all).then_some(HoldScope::Cluster);
-        };
-        let excess = |part: usize| part.saturating_sub(failed - part);
-        let of_one_host = excess(self.check_failures.most_lost_on_one_host());
-        let uncounted = excess(of_service).max(of_one_host);
-        if is_mass(failed - uncounted, all.saturating_sub(uncounted)) {
+        if self.failed_part().is_mass() {
             return Some(HoldScope::Cluster);
         }
-        is_mass(of_service.saturating_sub(of_one_host), all).then(|| HoldScope::Service(service.clone()))
+        let (service, of_service) = self.check_failures.worst_service()?;
+        let of_one_host = self.excess(self.check_failures.most_lost_on_one_host());
+        let alone =
+            FailedPart { failed: of_service.saturating_sub(of_one_host), all: self.catalog.instances.len() };
+        alone.is_mass().then(|| HoldScope::Service(service.clone()))
+    }
+
+    /// Failed part of the cluster, without the failures by which one service or one host exceeds all others.
+    fn failed_part(&self) -> FailedPart {
+        let uncounted = self.check_failures.worst_service().map_or(0, |(_, of_service)| {
+            self.excess(of_service).max(self.excess(self.check_failures.most_lost_on_one_host()))
+        });
+        FailedPart {
+            failed: self.check_failures.instances() - uncounted,
+            all: self.catalog.instances.len().saturating_sub(uncounted),
+        }
+    }
+
+    /// Number by which some of the failed instances exceed the other failed ones.
+    fn excess(&self, some: usize) -> usize {
+        some.saturating_sub(self.check_failures.instances() - some)
+    }
+
+    /// Services that the present hold serves. `None` without a hold.
+    pub(super) fn served_services(&self) -> Option<ServedServices> {
+        self.settings.held_since?;
+        let is_general = self.settings.held_service.is_none() && self.failed_part().is_nearly_all();
+        Some(if is_general || !self.has(Feature::OnlySilenceIsHeld) {
+            ServedServices::WithLessThanHalfLeft
+        } else {
+            ServedServices::WithoutHealthyInstance
+        })
+    }
+
+    /// Wakes the watchers of the held services, if a request has changed which of them the hold serves. Any
+    /// registration can do that, because it changes the number of all instances.
+    pub(super) fn follow_served_services(&self, w: &mut Writer, before: Option<ServedServices>) {
+        if before.zip(self.served_services()).is_some_and(|(before, after)| before != after) {
+            for service in self.held_services() {
+                w.emit(Change::Hold(service, true));
+            }
+        }
     }
 
     /// Services with suspects. Their answers depend on the hold.
@@ -288,11 +364,15 @@ impl State {
     }
 
     fn hold_suspects(&self, mut endpoints: Vec<Endpoint>, through_aliases: bool) -> Vec<Endpoint> {
-        if self.settings.held_since.is_none() {
+        let Some(served) = self.served_services() else {
             return endpoints;
-        }
-        let left = endpoints.iter().filter(|endpoint| endpoint.status() != Status::Critical);
-        if left.count() * 2 < endpoints.len() {
+        };
+        let left = endpoints.iter().filter(|endpoint| endpoint.status() != Status::Critical).count();
+        let is_served = match served {
+            ServedServices::WithoutHealthyInstance => left == 0,
+            ServedServices::WithLessThanHalfLeft => left * 2 < endpoints.len(),
+        };
+        if is_served {
             let passed_on = self.tags_passed_on(&endpoints);
             for endpoint in &mut endpoints {
                 if self.may_serve(endpoint, &passed_on) {
@@ -334,8 +414,22 @@ impl State {
     }
 }
 
-fn is_mass(failed: usize, all: usize) -> bool {
-    failed >= limits::MASS_FAILURE_MIN && failed * 100 > all * limits::MASS_FAILURE_PERCENT
+/// Number of failed instances, and of those with which they are compared.
+#[derive(Clone, Copy)]
+struct FailedPart {
+    failed: usize,
+    all: usize,
+}
+
+impl FailedPart {
+    fn is_mass(self) -> bool {
+        self.failed >= limits::MASS_FAILURE_MIN && self.failed * 100 > self.all * limits::MASS_FAILURE_PERCENT
+    }
+
+    /// The loss of one zone of two or three stays below this.
+    fn is_nearly_all(self) -> bool {
+        self.failed * 3 > self.all * 2
+    }
 }
 
 /// Name under which the failures of a service are counted. The identity of a service may write its sidecars,

@@ -2,7 +2,7 @@
 //!
 //! When a lease runs out, each healthy instance of its host counts as failed. A hold then covers the checks
 //! that are critical only because the agent is silent: the lease, and the TTL checks that ran out after its
-//! last renewal. A host that leaves, or reports its lease as critical, counts for nothing.
+//! last renewal. A host that leaves, shuts down, or reports its lease as critical, counts for nothing.
 //!
 //! The agent can't report that a held instance has died. So a server may report its checks as critical.
 
@@ -14,7 +14,7 @@ use crate::{
     feature::Feature,
     health::{Check, TTL_EXPIRED},
     id::{InstanceKey, NodeName},
-    time::Ttl,
+    time::{Time, Ttl},
     writer::Writer,
 };
 
@@ -25,7 +25,7 @@ impl State {
             return;
         }
         self.drop_old_failures(w);
-        // These failed while the agent could still say so. A hold of the host must not hide them.
+        // These failed while the agent could still say so. Before level 10 they were recorded, and a hold would hide them.
         let known = self.health.on_node(node).filter(|check| self.is_known_to_agent(check));
         let known: Vec<_> = known.map(|check| check.key()).collect();
         let had_suspects = known.iter().any(|check| self.is_suspect(check));
@@ -54,8 +54,8 @@ impl State {
         self.widen_hold(w);
     }
 
-    /// Stops counting the failures that agents have seen, unless they are held already. A hold to which lost
-    /// hosts contribute would otherwise list an instance again that died on another host just before.
+    /// Stops counting the failures that agents have seen, unless they are held already. Only levels 8 and 9 need
+    /// it: a hold to which lost hosts contribute would list an instance again that died on another host just before.
     pub(super) fn drop_failures_known_to_agents(&mut self) {
         let failed = self.check_failures.rows.iter().filter_map(|(key, _)| self.health.check(key));
         let known = failed.filter(|check| self.is_known_to_agent(check)).map(|check| check.key());
@@ -65,7 +65,7 @@ impl State {
     }
 
     /// True if the status of a check comes from the agent of its host, and not from that agent's silence.
-    fn is_known_to_agent(&self, check: &Check) -> bool {
+    pub(super) fn is_known_to_agent(&self, check: &Check) -> bool {
         is_reported_by_agent(check) && self.host_lease(&check.node).is_some() && !self.is_silenced(check)
     }
 
@@ -96,13 +96,23 @@ impl State {
         let (CheckKind::Ttl(_), Some(expired)) = (&check.definition.kind, check.critical_since) else {
             return false;
         };
-        check.output.starts_with(TTL_EXPIRED)
-            && self.host_lease(&check.node).is_some_and(|lease| {
-                match (&lease.definition.kind, lease.critical_since) {
-                    (CheckKind::Ttl(ttl), Some(ended)) => expired.after(*ttl) >= ended,
-                    _ => false,
-                }
-            })
+        check.output.starts_with(TTL_EXPIRED) && self.is_after_last_renewal(&check.node, expired)
+    }
+
+    /// True if a maintenance of an instance began after its agent fell silent. If the instance were removed, the agent
+    /// would register it again without that.
+    pub(super) fn has_unheard_drain(&self, InstanceKey { node, id }: &InstanceKey) -> bool {
+        let mut drains = self.health.of(node, Some(id)).filter(|check| check.definition.id.is_maintenance());
+        self.has(Feature::UnheardDrainsLast)
+            && drains.any(|drain| drain.critical_since.is_some_and(|at| self.is_after_last_renewal(node, at)))
+    }
+
+    /// True if the lease of a host has run out, and wasn't renewed after this time.
+    fn is_after_last_renewal(&self, node: &NodeName, time: Time) -> bool {
+        self.host_lease(node).is_some_and(|lease| match (&lease.definition.kind, lease.critical_since) {
+            (CheckKind::Ttl(ttl), Some(ended)) => time.after(*ttl) >= ended,
+            _ => false,
+        })
     }
 
     /// Checks of the instances that are held with their hosts, each with the server that may report it as

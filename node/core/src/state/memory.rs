@@ -155,6 +155,17 @@ impl State {
         StateMemory { live, past: history.max(log.replaced_keys) + log.rest, history }
     }
 
+    /// Estimates the part of that memory which nodes, instances and checks take.
+    #[doc(hidden)]
+    pub fn catalog_memory(&self) -> u64 {
+        let of_table = |(table, rows, bytes)| match table {
+            TableNumber::Nodes | TableNumber::Instances => RowWeight::CATALOG.of(rows, bytes),
+            TableNumber::Checks => RowWeight::CHECK.of(rows, bytes),
+            _ => 0,
+        };
+        self.catalog.lists_memory + self.table_sizes().map(of_table).sum::<u64>()
+    }
+
     /// Loads an event of the change log. Like a new one, it shares the row after it with the catalog.
     pub(super) fn load_event(&mut self, position: (Index, u32), mut event: Event) {
         fn share<T: PartialEq>(delta: &mut Delta<Arc<T>>, present: Option<&Arc<T>>) {

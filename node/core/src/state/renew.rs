@@ -74,7 +74,7 @@ impl State {
         let Ok(ReportTarget::Check(check)) = self.resolve_report(update) else {
             return None;
         };
-        if self.health.check(&check).is_some_and(|row| self.is_own_failure(row, update)) {
+        if self.health.check(&check).is_some_and(|row| self.is_observed_failure(row, update)) {
             return None;
         }
         let content = report_hash(update.status, &crate::health::cut(&update.output));

@@ -10,7 +10,7 @@ use crate::{
     },
     deadline::DeadlineKey,
     feature::Feature,
-    health::{Check, TTL_EXPIRED, ranking},
+    health::{Check, NO_RESPONSE, TTL_EXPIRED, ranking},
     id::{CheckId, CheckKey, Index, InstanceId, InstanceKey},
     limits,
     outcome::{Outcome, Rejection},
@@ -31,7 +31,7 @@ impl State {
         let (check, created) = match self.resolve_report(update)? {
             ReportTarget::Check(key) => (self.health.check(&key).expect("resolved to a row").clone(), false),
             ReportTarget::Implicit(instance, id, ttl) => {
-                self.check_quota()?;
+                self.check_registration_quota()?;
                 self.check_room_for_checks(&instance.node, std::iter::once(&id))?;
                 (Arc::new(self.implicit_check(w, &instance, id, ttl)), true)
             }
@@ -41,8 +41,8 @@ impl State {
         }
         self.check_source(&check, update)?;
         let after = Check::clone(&check).with_report(w, update.status, &update.output);
-        let is_own_failure = self.is_own_failure(&check, update);
-        if is_own_failure && self.hold().is_some() {
+        let is_observed_failure = self.is_observed_failure(&check, update);
+        if is_observed_failure && self.hold().is_some() {
             // The status stays, but the hold may have shown another one. So watchers need the event at once.
             self.put_check(w, Check { modify_index: w.index, ..after });
         } else if after == *check && !created {
@@ -58,19 +58,25 @@ impl State {
                 self.record_check_failure(w, &after);
             }
         }
-        if is_own_failure {
+        if is_observed_failure {
             self.forget_check_failure(w, &check.key());
         }
         Ok(Outcome::CheckUpdated { created })
     }
 
-    /// True if an instance reports a failure itself, while its silence counts for a hold.
-    pub(super) fn is_own_failure(&self, check: &Check, update: &CheckUpdate) -> bool {
-        update.status == Status::Critical
-            && self.has(Feature::OwnFailuresAreNotHeld)
-            && !matches!(update.source, UpdateSource::Probe(_))
+    /// True if a report shows a failure of an instance whose silence counts for a hold.
+    pub(super) fn is_observed_failure(&self, check: &Check, update: &CheckUpdate) -> bool {
+        let is_observation = match update.source {
+            UpdateSource::Probe(_) => {
+                self.has(Feature::OnlySilenceIsHeld) && !update.output.starts_with(NO_RESPONSE)
+            }
             // With this output, a host's agent reports that the instance is silent.
-            && !update.output.starts_with(TTL_EXPIRED)
+            UpdateSource::Service | UpdateSource::ServiceOrImplicit(_) => {
+                self.has(Feature::OwnFailuresAreNotHeld) && !update.output.starts_with(TTL_EXPIRED)
+            }
+        };
+        update.status == Status::Critical
+            && is_observation
             && (self.check_failures.rows.contains(&check.key()) || self.is_silenced(check))
     }
 

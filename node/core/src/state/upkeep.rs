@@ -1,18 +1,49 @@
-//! Writes that keep running services going, as opposed to those that add data. It is no rule: a leader without
-//! memory for more data still admits them.
+//! Writes that keep running services going, as opposed to those that add data. A leader without memory for more data
+//! still admits them. Only the reserve of registrations beyond the quota is a rule.
 
 use super::State;
 use crate::{
     command::{CatalogOp, CatalogRow, Command, Put, Register},
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
+    feature::Feature,
     id::{InstanceKey, Key},
     kv::TxnOp,
+    limits,
+    outcome::Rejection,
 };
 
 /// Greatest size of a value that counts as that of a lock, or of an entry in a registry.
 const HELD_VALUE_BYTES: usize = 4 << 10;
 
+impl Command {
+    /// True if it only adds or changes hosts, instances and checks. Keys must not take their room.
+    #[doc(hidden)]
+    pub fn is_registration(&self) -> bool {
+        match self {
+            Self::Register(_)
+            | Self::Registration(_)
+            | Self::PartialRegistration(_)
+            | Self::InstanceUpdate(_) => true,
+            Self::CatalogTxn(txn) => txn.ops.iter().all(|op| match op {
+                CatalogOp::Keys(op) => matches!(op, TxnOp::Read(_) | TxnOp::Delete(_) | TxnOp::Check(_)),
+                CatalogOp::Set(..) | CatalogOp::Read(_) | CatalogOp::Remove(..) | CatalogOp::EndLease(_) => {
+                    true
+                }
+            }),
+            Self::Identity(change) => change.host().is_some(),
+            _ => false,
+        }
+    }
+}
+
 impl State {
+    /// Checks that the quota has room for a registration. From level 10 on, that includes a reserve.
+    pub(super) fn check_registration_quota(&self) -> Result<(), Rejection> {
+        let reserve = (self.quota() / 8).min(limits::REGISTRATION_RESERVE_BYTES_MAX);
+        let has_room = self.has(Feature::RegistrationsHaveAReserve) && self.bytes() <= self.quota() + reserve;
+        if has_room { Ok(()) } else { self.check_quota() }
+    }
+
     /// True if a command only opens a lease, takes a lock, writes a short key that ends with a lease, replaces a
     /// value by one that is no longer, or changes a registered node or instance, as a maintenance does.
     pub fn is_upkeep(&self, command: &Command) -> bool {

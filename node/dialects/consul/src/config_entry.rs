@@ -111,7 +111,9 @@ async fn put(call: Call) -> HandlerResult {
         compiling::config_entry(call.registry(), &cx, call.body.clone(), config_entry::decode).await??;
     spine_registry::mesh::check_replacement(call.registry(), &cx, &entry).await?;
     let done = change_entry(&call, ConfigChange::Set(entry.clone())).await?;
-    Ok(call.json(&(done == StoredDone::Stored)).with_ignored(&config_entry::ignored_fields(&entry)))
+    let reply = call.json(&(done == StoredDone::Stored)).with_ignored(&config_entry::ignored_fields(&entry));
+    let service = spine_core::ServiceName::parse(&entry.name).ok().filter(|_| entry.kind.is_in_chains());
+    Ok(reply.with_all(call.outage_warning(service.as_ref())))
 }
 
 /// Removes an entry. With `?cas`, only if it was last changed at that index.

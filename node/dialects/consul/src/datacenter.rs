@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Method};
 use spine_core::Ttl;
-use spine_registry::{Context, Read, View};
+use spine_registry::{
+    Context, Read, View,
+    internal::link::{DOWN_AFTER, await_confirmation},
+};
+use tokio::time::timeout;
 
 use super::{Dialect, call::Call, error::Failure, params::Params, unsupported};
 
@@ -47,11 +51,17 @@ impl Dialect {
         if is_read && (route.starts_with("/v1/agent/") || route == "/v1/catalog/datacenters") {
             return Ok(None);
         }
-        if is_read && OF_COPIES.contains(&route) && !params.has("consistent") && self.newest().has_link(name)
-        {
+        if is_read && OF_COPIES.contains(&route) && self.newest().has_link(name) {
             return Ok(Some(name.into()));
         }
         Err(self.not_forwarded(name))
+    }
+
+    /// Waits until the exporter has confirmed the copy of a link, for a request with `?consistent`.
+    pub(crate) async fn confirm_link(&self, link: &str) -> Result<(), Failure> {
+        let confirming = await_confirmation(&*self.registry, link);
+        let is_confirmed = timeout(DOWN_AFTER, confirming).await.unwrap_or(false);
+        if is_confirmed { Ok(()) } else { Err(Failure::LinkUnavailable) }
     }
 
     /// Rejects the name of another datacenter. An empty name means this one.

@@ -26,6 +26,8 @@ pub mod path {
     pub const REGISTER: &str = "/v1/spine/host";
     /// Takes a [`LeaseRenewal`](super::LeaseRenewal).
     pub const LEASE: &str = "/v1/spine/host/lease";
+    /// Says that the host's machine shuts down.
+    pub const SHUTDOWN: &str = "/v1/spine/host/shutdown";
     /// Takes a [`ProbeReport`](super::ProbeReport).
     pub const REPORT: &str = "/v1/spine/host/report";
     /// Returns the [`HostState`](super::HostState).
@@ -93,6 +95,9 @@ pub struct HostRegistration {
     pub id: Arc<str>,
     /// Its address.
     pub address: Arc<str>,
+    /// Its address for other clusters. Empty if that is the same.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub wan_address: Arc<str>,
     /// Metadata of its node.
     pub node_meta: BTreeMap<Arc<str>, Arc<str>>,
     /// Time to live of the lease.

@@ -177,6 +177,12 @@ impl CopyRequest {
         Some(Self { service, wait, params, selection })
     }
 
+    /// Reads a path with only those parameters that decide the content, for the time when no server answers.
+    pub fn of_any_age(target: &str) -> Option<Self> {
+        let separator = if target.contains('?') { '&' } else { '?' };
+        Self::of(&format!("{target}{separator}stale"), &HeaderMap::new())
+    }
+
     /// False if a server of this datacenter would refuse the request.
     pub fn is_for(&self, datacenter: &str) -> bool {
         check_realm(datacenter, &self.params).is_ok()

@@ -238,6 +238,10 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     let params = Params::parse(parts.uri.query().unwrap_or_default());
     let link = dialect.link_for(&parts.method, route.path, &params)?;
     check_namespace(&params)?;
+    if let Some(link) = link.as_ref().filter(|_| params.has("consistent")) {
+        // Boxed, so that other requests needn't have room for its state.
+        Box::pin(dialect.confirm_link(link)).await?;
+    }
     let limit = match encoding {
         Encoding::Base64 => limits::BODY_BYTES_MAX,
         Encoding::Hex => limits::HEX_BODY_BYTES_MAX,

@@ -175,8 +175,11 @@ impl Catalog for Api {
                     if is_split { api.version_shares(&sender, &service) } else { VersionShares::default() };
                 let targets =
                     targets.map(|endpoint| (encode::target(endpoint), &endpoint.instance.service.tags[..]));
+                let others = found.iter().filter(|it| it.status() > worst).map(|it| &it.instance.service);
+                let labels =
+                    others.flat_map(|service| service.tags.iter().chain(service.meta.get("version")));
                 let (targets, more) = page::cut_at(
-                    shares.apply(targets.collect()).into_iter(),
+                    shares.apply_beside(targets.collect(), labels.map(AsRef::as_ref)).into_iter(),
                     limits::TARGETS_MAX,
                     limits::TARGETS_BYTES_MAX,
                 );

@@ -66,9 +66,12 @@ impl Mesh for Api {
         request: Request<v1::PutConfigEntryRequest>,
     ) -> Result<Response<v1::PutConfigEntryResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
-        let (index, stored, ignored) = self.put_json(&cx, request.json, request.expected_index).await?;
+        let (index, stored, entry) = self.put_json(&cx, request.json, request.expected_index).await?;
+        let service = ServiceName::parse(&entry.name).ok().filter(|_| entry.kind.is_in_chains());
+        let warning = service.and_then(|service| self.outage_warning(&cx, &service));
         // Programs rely on this message being `Copy`, so it can't get a list.
-        let mut response = Response::new(v1::PutConfigEntryResponse { index, stored });
+        let mut response = crate::warning::response(v1::PutConfigEntryResponse { index, stored }, warning);
+        let ignored = config_entry::ignored_fields(&entry);
         if !ignored.is_empty()
             && let Ok(names) = ignored.to_string().parse::<AsciiMetadataValue>()
         {
@@ -279,18 +282,18 @@ impl Api {
     }
 
     /// Decodes and stores a config entry. Returns the index of the request, whether the entry was stored, and
-    /// its fields without effect.
+    /// the entry.
     async fn put_json(
         &self,
         cx: &Context,
         json: String,
         expected: Option<u64>,
-    ) -> Result<(u64, bool, spine_model::Ignored), Error> {
+    ) -> Result<(u64, bool, ConfigEntry), Error> {
         let decode = self.settings.config_decoder.unwrap_or(|json| Ok(config_entry::decode(json)?));
         let entry = compiling::config_entry(&*self.registry, cx, json.into(), decode).await??;
         mesh::check_replacement(&*self.registry, cx, &entry).await?;
         let (index, stored) = self.change_config(cx, ConfigChange::Set(entry.clone()), expected).await?;
-        Ok((index, stored, config_entry::ignored_fields(&entry)))
+        Ok((index, stored, entry))
     }
 
     /// Stores the entry that `decode` makes of a message. It gets the same checks as one in JSON.
@@ -305,7 +308,8 @@ impl Api {
         precheck(&*self.registry, cx, &Demand::Right(ConfigKey::new(T::KIND, &name).write_need())).await?;
         let client = spine_registry::fair::Client::of(&*self.registry, cx);
         let json = compiling::run(&client, move || decode().map(|content| content.encode(&name))).await??;
-        let (index, stored, ignored) = self.put_json(cx, json, expected).await?;
+        let (index, stored, entry) = self.put_json(cx, json, expected).await?;
+        let ignored = config_entry::ignored_fields(&entry);
         let ignored_fields = ignored.fields().iter().map(|field| field.path.shown()).collect();
         Ok(v1::PutTypedEntryResponse { index, stored, ignored_fields })
     }

@@ -1,12 +1,13 @@
 //! Overview of the cluster, and the history of a service. Both are read from this server's newest state,
 //! because they are needed most while there is no leader.
 
-use spine_core::Failure;
+use spine_core::{Failure, Severity, limits::FAILURES_LISTED_MAX};
 use spine_proto::v1;
 use spine_registry::{
     Error, Read,
     history::{self, Described, History},
     overview::{self, Finding},
+    reach::outages::Outage,
     workers::Effort,
 };
 use tonic::{Request, Response, Status};
@@ -33,14 +34,27 @@ impl v1::overview_server::Overview for Api {
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
         let stale = status.leader.is_none();
         let (client, clients) = (view.client(), overview::clients(&view, &*self.registry));
+        let full = overview::full_state(&view, &*self.registry);
         let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref(), CHANGES_SHOWN);
         // It mustn't wait behind clients' costly work, least of all while many checks fail.
         let found = self.workers.make(&client, Effort::Brief, read).await?;
+        // A service that is down must not also be called degraded.
+        let is_shown = |it: &&Failure| {
+            let has_outage =
+                it.service.as_ref().is_some_and(|it| found.outages.found.contains_key(&it.folded()));
+            !has_outage || it.severity == Severity::Maintenance
+        };
+        let outages = found.outages.found.values().map(outage);
+        let mut failures: Vec<_> =
+            outages.chain(found.failures.iter().filter(is_shown).map(failure)).collect();
+        let unlisted = failures.len().saturating_sub(FAILURES_LISTED_MAX);
+        failures.truncate(FAILURES_LISTED_MAX);
         Ok(Response::new(v1::GetOverviewResponse {
             server: self.name().to_string(),
             wall_ms: wall.0,
             findings: [found.cluster, found.restart]
                 .into_iter()
+                .chain(full)
                 .chain(found.upkeep)
                 .chain([clients])
                 .map(finding)
@@ -50,8 +64,8 @@ impl v1::overview_server::Overview for Api {
                 warning: counts.warning as u64,
                 critical: counts.critical as u64,
             }),
-            failures: found.failures.iter().map(failure).collect(),
-            more_failures: found.more_failures as u64,
+            failures,
+            more_failures: (found.more_failures + unlisted) as u64,
             history: Some(changes(found.history)),
             stale,
         }))
@@ -97,6 +111,19 @@ fn failure(failure: &Failure) -> v1::FailingSubject {
         state: failure.state().into(),
         unhealthy: failure.unhealthy as u64,
         registered: failure.registered as u64,
+        remedy: String::new(),
+    }
+}
+
+fn outage(outage: &Outage) -> v1::FailingSubject {
+    v1::FailingSubject {
+        service: outage.service.to_string(),
+        status: v1::Status::Critical.into(),
+        state: "down".into(),
+        output: outage.cause.clone(),
+        registered: outage.registered as u64,
+        remedy: outage.remedy.clone(),
+        ..v1::FailingSubject::default()
     }
 }
 

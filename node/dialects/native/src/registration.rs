@@ -40,6 +40,7 @@ impl Api {
         let register = &main.registration.register;
         let node = register.node.clone();
         let id = register.service.as_ref().map(|service| service.id.clone());
+        let service = register.service.as_ref().map(|service| service.name.clone());
         let warning = self.registration_warning(cx, &main.registration);
         let command = self.registration_command(cx, main, &whole_monitors).await?;
         let (index, changed) = self.propose_registration(cx, command).await?;
@@ -53,7 +54,8 @@ impl Api {
                 Box::pin(self.register_sidecar_of(cx, instance, sidecar, &mut response)).await?;
             }
         }
-        Ok(warning::response(response, warning.filter(|_| changed)))
+        let warning = changed.then(|| warning.or_else(|| self.outage_warning(cx, &service?)));
+        Ok(warning::response(response, warning.flatten()))
     }
 
     /// Changes the weights, tags or metadata of an instance.

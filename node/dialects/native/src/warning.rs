@@ -1,8 +1,10 @@
-//! Warnings about writes on the node of a host, which its agent may undo. Only the agent knows which instances
-//! it owns, so a server can't refuse them.
+//! Warnings about writes that succeed: those on the node of a host, which its agent may undo, and those after which
+//! callers reach no instance. Only the agent knows which instances it owns, so a server can't refuse them.
 
-use spine_core::{Deregister, Dialect, HostRows, NodeName, Registration, ReplacedBy, Service, Target};
-use spine_registry::{Context, Read};
+use spine_core::{
+    Deregister, Dialect, HostRows, NodeName, Registration, ReplacedBy, Service, ServiceName, Target,
+};
+use spine_registry::{Context, Read, reach::outages};
 use tonic::Response;
 
 use crate::Api;
@@ -20,6 +22,15 @@ pub(crate) fn response<T>(message: T, warning: Option<String>) -> Response<T> {
 }
 
 impl Api {
+    /// Warning after a write, if the config entries of a service now lead to no instance.
+    pub(crate) fn outage_warning(&self, cx: &Context, service: &ServiceName) -> Option<String> {
+        outages::warning_after_write(
+            &self.registry.newest_view(cx),
+            &self.registry.status().datacenter,
+            service,
+        )
+    }
+
     /// Warning that holds if a registration, which is about to be proposed, changes anything.
     pub(crate) fn registration_warning(&self, cx: &Context, registration: &Registration) -> Option<String> {
         let register = &registration.register;

@@ -28,7 +28,6 @@ mod page;
 mod pages;
 mod path;
 mod repair;
-mod shell;
 mod visit;
 
 use std::sync::Arc;

@@ -8,11 +8,13 @@ use std::{collections::BTreeMap, sync::OnceLock};
 use axum::body::Body;
 use futures::TryStreamExt;
 use http::{HeaderMap, StatusCode, header, request::Parts};
-use spine_core::{Check, Dialect, Endpoint, Query, ServiceSummary};
+use spine_core::{Check, Dialect, Endpoint, Query, ServiceList, ServiceSummary};
 use spine_registry::{
     Consistency, Context, Error, NodeStatus, Read, View,
     access::{BodyMeter, Demand, precheck},
     client_address,
+    limits::OUTAGE_INSTANCES_MAX,
+    reach::outages::{self, Outages},
     registry::Credential,
 };
 use tokio::time::timeout;
@@ -158,6 +160,11 @@ impl Visit {
 
     pub(super) fn maintenances(&self) -> &Maintenances {
         self.maintenances.get_or_init(|| Maintenances::read(&self.view))
+    }
+
+    /// Listed services that are down because of their config entries or of maintenance.
+    pub(super) fn outages(&self, list: &ServiceList) -> Outages {
+        outages::all(&self.view, &self.status.datacenter, list, OUTAGE_INSTANCES_MAX)
     }
 
     /// Value of a field. Empty if it is missing.

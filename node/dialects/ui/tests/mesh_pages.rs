@@ -408,10 +408,11 @@ async fn a_maintenance_is_no_failure_and_hides_none() {
     site.maintain(1, "api-1").await;
     site.instance("db", 2, "critical", None).await;
     site.maintain(2, "").await;
-    let planned = ["maintenance | api", "maintenance | db"];
-    shows(None, "2 services in maintenance", &planned).await;
-    assert!(rows(&site.page("services?state=critical", None).await, "services").is_empty());
+    // Callers reach neither of them.
+    shows(None, "2 services down", &["critical | api", "critical | db"]).await;
+    assert!(site.page("overview", None).await.contains("spine maint delete api-1 --node=host-1"));
 
+    site.instance("api", 4, "passing", Some("passing")).await;
     site.instance("db", 3, "critical", None).await;
     shows(None, "1 service down", &["critical | db", "maintenance | api"]).await;
 

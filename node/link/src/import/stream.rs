@@ -27,6 +27,8 @@ const WRITE_EVERY: Duration = Duration::from_millis(100);
 const SILENCE_SLACK: Duration = Duration::from_millis(2_500);
 /// Longest interval of beats that an exporter may announce.
 const BEAT_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// Greatest age of the leader's confirmation in a beat. An exporter of release 0.6.0 doesn't tell the age.
+const LAG_MAX: Duration = Duration::from_secs(3);
 /// Time in which the agents of a restored exporter register again what its backup lacks.
 const REMOVAL_DELAY: Duration = Duration::from_mins(1);
 /// Size limit of a message. A piece has about 64 KiB, and one instance more.
@@ -104,6 +106,8 @@ struct Stream<'a> {
     last_beat: (Instant, u64),
     /// Time of the last beat with a leader whose changes aren't all written.
     vouched_at: Option<Instant>,
+    /// Time by which the last such beat may look later than the exporter's writes that it covers.
+    vouched_lag: Duration,
     next_write: Instant,
     /// Reason for which a list was refused. The stream goes on to the end of the snapshot, whose removals may make room
     /// for the next stream, and then ends.
@@ -130,6 +134,7 @@ impl<'a> Stream<'a> {
             silence_max: BEAT_INTERVAL_MAX,
             last_beat: (now, 0),
             vouched_at: None,
+            vouched_lag: LAG_MAX,
             next_write: now,
             lack_of_room: None,
         })
@@ -172,6 +177,10 @@ impl<'a> Stream<'a> {
                     contact.current_at = Some(at);
                     (contact.lacks_room, contact.problem) = (false, None);
                 });
+                // Delayed removals leave instances in the copy that the exporter lacks.
+                if let Some(at) = at.checked_sub(self.vouched_lag).filter(|_| !self.delays_removals) {
+                    self.importer.registry.hub().link_confirmations().record(&self.link.name, at);
+                }
             }
             tokio::select! {
                 biased;
@@ -266,6 +275,9 @@ impl<'a> Stream<'a> {
         self.last_beat = (made_at, beat.since_sync_ms);
         if beat.has_leader {
             self.vouched_at = Some(made_at);
+            let lag = if beat.lag_ms == 0 { LAG_MAX } else { Duration::from_millis(beat.lag_ms.into()) };
+            // `made_at` includes the way of the fastest beat, and the allowance for drift.
+            self.vouched_lag = lag + self.importer.contact.borrow().round_trip + passed / 100;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use spine_core::{
 };
 
 use crate::NodeStatus;
+pub use crate::hub::links::await_confirmation;
 
 /// Time for which a copy counts as current without news. So an election on either side is no outage.
 pub const DOWN_AFTER: Duration = Duration::from_secs(10);

@@ -194,6 +194,13 @@ mod tests {
         ) -> Result<Response<proto::ReadIndexResponse>, Status> {
             Err(Status::unavailable(""))
         }
+
+        async fn link_ages(
+            &self,
+            _: Request<proto::LinkAgesRequest>,
+        ) -> Result<Response<proto::LinkAgesResponse>, Status> {
+            Err(Status::unimplemented(""))
+        }
     }
 
     fn leader(address: SocketAddr) -> Leader {

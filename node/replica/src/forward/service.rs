@@ -165,6 +165,14 @@ impl Forward for ForwardHandler {
         };
         run_on(&self.urgent, permit, work).await
     }
+
+    async fn link_ages(
+        &self,
+        request: Request<proto::LinkAgesRequest>,
+    ) -> Result<Response<proto::LinkAgesResponse>, Status> {
+        admit(self.identity, &*self.gate, request.into_inner().header.as_ref())?;
+        Ok(Response::new(proto::LinkAgesResponse { ages_ms: self.registry.link_ages() }))
+    }
 }
 
 crate::renamed! {

@@ -42,8 +42,8 @@ const UNSAFE_RETRY_TIMEOUTS: u32 = 2;
 /// Interface to change the members of this node's cluster.
 pub struct Members {
     pub(super) consensus: Arc<Consensus>,
-    pub(super) links: Arc<Links>,
-    pub(super) me: NodeBoot,
+    pub(crate) links: Arc<Links>,
+    pub(crate) me: NodeBoot,
     pub(super) clock: Arc<dyn Clock>,
     /// Memory of this node as the leader.
     pub(super) steward: Mutex<Steward>,

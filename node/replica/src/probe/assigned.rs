@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use spine_core::{Check, Index, Status, Thresholds, health::Counter};
+use spine_core::{
+    Check, Index, Status, Thresholds,
+    health::{Counter, NO_RESPONSE},
+};
 use tokio::time::Instant;
 
 use super::{ProbeResult, opinion::is_opinion_due};
@@ -79,16 +82,21 @@ impl AssignedCheck {
         thresholds
     }
 
-    /// Decides the next step after a run with this `result`. `has_others` is true if there are other live
-    /// servers.
-    pub(super) fn next_step(&mut self, result: Status, has_others: bool) -> NextStep {
+    /// True if the stored failure is silence, which a hold may cover, and the target has now responded or refused.
+    fn ends_silence(&self, finding: &ProbeResult) -> bool {
+        self.check.output.starts_with(NO_RESPONSE) && !finding.is_silent()
+    }
+
+    /// Decides the next step after a run. `has_others` is true if there are other live servers.
+    pub(super) fn next_step(&mut self, finding: &ProbeResult, has_others: bool) -> NextStep {
+        let result = finding.status;
         let mut counter = self.counter;
         let status = counter.record(&self.thresholds(), result, self.check.status);
         if result != Status::Critical || status == Status::Passing || !has_others {
             return NextStep::Count;
         }
         self.failed_runs = self.failed_runs.saturating_add(1);
-        if status != self.check.status || is_opinion_due(self.failed_runs) {
+        if status != self.check.status || self.ends_silence(finding) || is_opinion_due(self.failed_runs) {
             NextStep::Ask
         } else {
             NextStep::Repeat
@@ -120,7 +128,7 @@ impl AssignedCheck {
     /// Returns the finding that should be reported now, if there is one.
     pub fn unreported(&self, now: Instant) -> Option<&ProbeResult> {
         let latest = self.latest.as_ref()?;
-        let changed = latest.status != self.check.status;
+        let changed = latest.status != self.check.status || self.ends_silence(latest);
         let output_changed = latest.output != self.check.output;
         let is_due = changed || (output_changed && (self.check.output.is_empty() || now >= self.output_at));
         is_due.then_some(latest)

@@ -28,10 +28,10 @@ pub(super) async fn run(prober: &NetProber, probe: &GrpcProbe, options: &ProbeOp
     match ask(prober, probe, options).await {
         Ok(ServingStatus::Serving) => ProbeResult::new(Status::Passing, format!("{title}: success")),
         Ok(other) => ProbeResult::critical(format!("{title}: {}", other.as_str_name())),
-        Err(error) => ProbeResult {
-            denied: matches!(&error, GrpcProbeError::Dial(error) if error.is_denied()),
-            ..ProbeResult::critical(format!("{title}: {error}"))
-        },
+        Err(error) => {
+            let dial = if let GrpcProbeError::Dial(error) = &error { Some(error) } else { None };
+            ProbeResult::failed(format!("{title}: {error}"), dial)
+        }
     }
 }
 

@@ -50,17 +50,18 @@ enum HttpProbeError {
 }
 
 impl HttpProbeError {
-    fn is_denied(&self) -> bool {
+    fn dial_error(&self) -> Option<&DialError> {
         match self {
-            Self::Dial(error) => error.is_denied(),
-            Self::Redirected(_, error) => error.is_denied(),
+            Self::Dial(error) => Some(error),
+            // The instance has responded, so only a denial of the next address matters.
+            Self::Redirected(_, error) => error.dial_error().filter(|error| error.is_denied()),
             Self::Url(_)
             | Self::Scheme(_)
             | Self::NoHost
             | Self::Method(_)
             | Self::Header(_)
             | Self::Exchange(_)
-            | Self::Redirects => false,
+            | Self::Redirects => None,
         }
     }
 }
@@ -94,9 +95,7 @@ pub(super) async fn run(prober: &NetProber, probe: &HttpProbe, options: &ProbeOp
             let body = String::from_utf8_lossy(&body);
             ProbeResult::new(health, format!("{title}: {status} Output: {body}"))
         }
-        Err(error) => {
-            ProbeResult { denied: error.is_denied(), ..ProbeResult::critical(format!("{title}: {error}")) }
-        }
+        Err(error) => ProbeResult::failed(format!("{title}: {error}"), error.dial_error()),
     }
 }
 

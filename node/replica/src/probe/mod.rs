@@ -28,10 +28,10 @@ mod scheduler;
 mod tcp;
 pub(crate) mod tls;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use spine_core::{Check, CheckKind, Member, Status, limits::OUTPUT_BYTES_MAX};
+use spine_core::{Check, CheckKind, Member, Status, health::NO_RESPONSE, limits::OUTPUT_BYTES_MAX};
 
 pub use self::{
     assigned::AssignedCheck,
@@ -42,6 +42,7 @@ pub use self::{
     options::ProbeOptions,
     scheduler::{OUTPUT_REPORT_INTERVAL, Probes},
 };
+use crate::connector::DialError;
 
 /// Runs a probe. The scheduler's tests have their own implementation.
 #[async_trait]
@@ -49,6 +50,11 @@ pub trait Prober: Send + Sync + 'static {
     /// Probes the target once. Returns within the time limit of the check. It never fails: an error is part
     /// of the finding.
     async fn run(&self, kind: &CheckKind, options: &ProbeOptions) -> ProbeResult;
+
+    /// Number of probes that may run at the same time.
+    fn runs_max(&self) -> usize {
+        usize::MAX
+    }
 
     /// Opens a TCP connection, and closes it without sending anything. The caller limits the time.
     async fn connect(&self, _address: SocketAddr) -> PortState {
@@ -101,6 +107,29 @@ impl ProbeResult {
 
     fn critical(output: impl AsRef<str>) -> Self {
         Self::new(Status::Critical, output)
+    }
+
+    /// Failure in which the target has neither responded nor refused. Only such a failure can be held.
+    fn silent(output: impl AsRef<str>) -> Self {
+        Self::critical(format!("{NO_RESPONSE}: {}", output.as_ref()))
+    }
+
+    /// Failure of a probe. `dial` is its cause, if no connection was opened.
+    fn failed(output: String, dial: Option<&DialError>) -> Self {
+        match dial {
+            Some(DialError::Denied(_)) => Self { denied: true, ..Self::critical(output) },
+            Some(DialError::Connect(_, error)) if error.kind() == ErrorKind::ConnectionRefused => {
+                Self::critical(output)
+            }
+            Some(DialError::Connect(..) | DialError::Unresolved(..) | DialError::NoAddress(_)) => {
+                Self::silent(output)
+            }
+            Some(DialError::Tls(_)) | None => Self::critical(output),
+        }
+    }
+
+    fn is_silent(&self) -> bool {
+        self.output.starts_with(NO_RESPONSE)
     }
 }
 

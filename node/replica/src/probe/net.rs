@@ -3,6 +3,7 @@
 use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use rustix::process::{Resource, getrlimit};
 use spine_core::{CheckKind, GrpcProbe, HttpProbe, TcpProbe};
 use tokio::time::timeout;
 
@@ -59,6 +60,12 @@ impl Prober for NetProber {
         }
     }
 
+    /// A quarter of the open files. As many are for the probes of other servers, and the rest for everything else.
+    fn runs_max(&self) -> usize {
+        let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+        files.map_or(usize::MAX, |files| files.div_ceil(4))
+    }
+
     async fn connect(&self, address: SocketAddr) -> PortState {
         match self.dial(&address.ip().to_string(), address.port()).await {
             Ok(_) => PortState::Open,
@@ -87,7 +94,7 @@ pub(super) fn time_limit(kind: &CheckKind) -> Duration {
 async fn within(limit: Duration, what: &str, run: impl Future<Output = ProbeResult>) -> ProbeResult {
     timeout(limit, run)
         .await
-        .unwrap_or_else(|_| ProbeResult::critical(format!("{what}: no answer within {limit:?}")))
+        .unwrap_or_else(|_| ProbeResult::silent(format!("{what}: no answer within {limit:?}")))
 }
 
 #[cfg(test)]
@@ -107,6 +114,6 @@ mod tests {
         let began = tokio::time::Instant::now();
         let found = within(time_limit(&kind), "TCP", std::future::pending()).await;
         assert_eq!(began.elapsed(), PROBE_TIME_MAX);
-        assert_eq!(&*found.output, "TCP: no answer within 60s");
+        assert_eq!(&*found.output, "No response: TCP: no answer within 60s");
     }
 }

@@ -15,7 +15,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use spine_core::{
-    CheckKey, Member, MemberStatus, NodeName, State, Status, health::ranking, limits::OUTPUT_BYTES_MAX,
+    CheckKey, Member, MemberStatus, NodeName, State, Status,
+    health::{NO_RESPONSE, ranking},
+    limits::OUTPUT_BYTES_MAX,
 };
 
 use super::ProbeResult;
@@ -57,6 +59,10 @@ pub(super) fn ranked_servers(state: &State, check: &CheckKey, me: &NodeName) -> 
 pub(super) fn combined(me: &NodeName, own: &ProbeResult, other: &Opinion) -> ProbeResult {
     let Opinion { server, finding } = other;
     let summary = match finding.status {
+        // One server's observation outweighs the other's silence.
+        Status::Critical if own.is_silent() && finding.is_silent() => {
+            format!("{NO_RESPONSE} to {me} and to {server}.")
+        }
         Status::Critical => format!("Critical from {me} and from {server}."),
         status => format!("Critical from {me} only, {} from {server}.", status.as_str()),
     };
@@ -95,6 +101,17 @@ mod tests {
             let other = Opinion { server: name("n2"), finding: ProbeResult::new(status, output) };
             let both = combined(&name("n1"), &own, &other);
             assert_eq!((both.status, &*both.output), (status, expected));
+        }
+    }
+
+    #[test]
+    fn a_failure_is_silence_only_if_no_server_got_a_response() {
+        let [silent, refused] = [ProbeResult::silent("timeout"), ProbeResult::critical("refused")];
+        for (own, other, is_silent) in
+            [(&silent, &silent, true), (&silent, &refused, false), (&refused, &silent, false)]
+        {
+            let other = Opinion { server: name("n2"), finding: other.clone() };
+            assert_eq!(combined(&name("n1"), own, &other).is_silent(), is_silent);
         }
     }
 

@@ -59,9 +59,9 @@ impl PeerProbes {
             identity: self.identity,
             gate: self.gate.clone(),
             registry,
+            runs: Arc::new(Semaphore::new(prober.runs_max().min(PEER_PROBE_RUNS_MAX))),
             prober,
             runtime: Handle::current(),
-            runs: Arc::new(Semaphore::new(PEER_PROBE_RUNS_MAX)),
         };
         let service = ProbesServer::new(answers).max_decoding_message_size(PROBE_OPINION_BYTES_MAX);
         self.service.begin(service);

@@ -82,6 +82,7 @@ impl Probes {
         let scheduler = Scheduler {
             me: registry.status().name,
             registry: registry.clone(),
+            runs_max: prober.runs_max().min(PROBE_RUNS_MAX),
             prober: prober.clone(),
             others,
             rng,
@@ -115,6 +116,7 @@ struct Scheduler {
     me: NodeName,
     registry: Arc<dyn Registry>,
     prober: Arc<dyn Prober>,
+    runs_max: usize,
     others: Arc<dyn RemoteProber>,
     rng: Arc<dyn Rng>,
     metrics: Arc<dyn ProbeMetrics>,
@@ -168,7 +170,7 @@ impl Scheduler {
     async fn run(mut self, mut updates: mpsc::Receiver<CatalogUpdate>) {
         loop {
             self.start_due();
-            let next = (self.runs.len() < PROBE_RUNS_MAX).then(|| self.queue.next()).flatten();
+            let next = (self.runs.len() < self.runs_max).then(|| self.queue.next()).flatten();
             tokio::select! {
                 biased;
                 update = updates.recv() => match update {
@@ -278,7 +280,7 @@ impl Scheduler {
 
     fn start_due(&mut self) {
         let now = now();
-        while self.runs.len() < PROBE_RUNS_MAX
+        while self.runs.len() < self.runs_max
             && let Some(entry) = self.queue.pop(now)
         {
             let Some(probe) =
@@ -308,14 +310,17 @@ impl Scheduler {
         let kind = probe.check.definition.kind.as_str();
         self.metrics.probe_run(kind, status, finished.delay);
         let has_others = opinion::other_live_servers(&state, &self.me).next().is_some();
-        match probe.next_step(status, has_others) {
+        match probe.next_step(&finished.finding, has_others) {
             NextStep::Count => self.record_result(&finished),
             NextStep::Repeat => {
                 let (_, pause) = probe.record(status);
                 self.schedule_run(&finished, pause);
             }
             NextStep::Ask => {
-                self.to_ask.push_back(finished);
+                // A refusal is confirmed at once, and must not wait behind the questions that take a whole timeout.
+                let refusals = self.to_ask.partition_point(|waiting| !waiting.finding.is_silent());
+                let place = if finished.finding.is_silent() { self.to_ask.len() } else { refusals };
+                self.to_ask.insert(place, finished);
                 self.ask_others();
             }
         }

@@ -20,9 +20,6 @@ pub(super) async fn run(prober: &NetProber, probe: &TcpProbe, options: &ProbeOpt
     };
     match connected.await {
         Ok(()) => ProbeResult::new(Status::Passing, format!("TCP connect {address}: Success")),
-        Err(error) => ProbeResult {
-            denied: error.is_denied(),
-            ..ProbeResult::critical(format!("TCP connect {address}: {error}"))
-        },
+        Err(error) => ProbeResult::failed(format!("TCP connect {address}: {error}"), Some(&error)),
     }
 }

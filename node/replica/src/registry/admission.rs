@@ -111,6 +111,16 @@ pub(super) struct Admission {
     pub(super) live_bytes: u64,
     /// Least live memory that this leader has seen under that capacity.
     pub(super) least_live_bytes: u64,
+    pub(super) catalog_growth: CatalogGrowth,
+}
+
+/// Memory that the catalog has gained since this leader has found the state full. Registrations have a reserve of their
+/// own, so that keys with leases can't use it up, and registrations can't use up that of the locks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CatalogGrowth {
+    /// Least memory of the catalog in that time. `None` while the state isn't full.
+    least: Option<u64>,
+    bytes: u64,
 }
 
 /// State that has no room for more data.
@@ -118,6 +128,8 @@ struct Fullness {
     refusal: Rejection,
     /// Memory that is left for [leases, locks and the like](State::is_upkeep).
     upkeep_room: u64,
+    /// True if the reserve of [registrations](Command::is_registration) isn't used up.
+    admits_registrations: bool,
 }
 
 impl Fullness {
@@ -165,15 +177,20 @@ impl Admission {
 
     /// Sets the capacity for a state.
     pub(super) fn set_capacity(&mut self, capacity: Option<u64>, state: &State) {
+        let is_same = std::mem::replace(&mut self.state_capacity, capacity) == capacity;
         self.measure(state);
         let live = self.live_bytes;
-        let is_same = std::mem::replace(&mut self.state_capacity, capacity) == capacity;
         self.least_live_bytes = if is_same { self.least_live_bytes.min(live) } else { live };
     }
 
     /// Measures the state that admits the next commands. That visits each table, so it is done once for an entry.
     pub(super) fn measure(&mut self, state: &State) {
         self.live_bytes = state.memory().live;
+        let is_full = self.state_capacity.is_some_and(|limit| self.live_bytes >= limit);
+        let catalog = is_full.then(|| state.catalog_memory());
+        let least = catalog.map(|now| self.catalog_growth.least.map_or(now, |least| least.min(now)));
+        self.catalog_growth =
+            CatalogGrowth { least, bytes: catalog.zip(least).map_or(0, |(now, least)| now - least) };
     }
 
     /// `None` while the state has room to grow.
@@ -187,8 +204,14 @@ impl Admission {
         let is_far_too_large = self.least_live_bytes > limit + 2 * limits::UPKEEP_BYTES_MAX;
         let full_at = if is_far_too_large { self.least_live_bytes } else { limit };
         let ceiling = (full_at + limits::UPKEEP_BYTES_MAX).max(self.least_live_bytes + LOCK_ROOM_BYTES);
-        let upkeep_room = ceiling.saturating_sub(used);
-        Some(Fullness { refusal: Rejection::MemoryFull { used, limit }, upkeep_room })
+        let grown = self.catalog_growth.bytes.min(limits::CATALOG_GROWTH_BYTES_MAX);
+        Some(Fullness {
+            refusal: Rejection::MemoryFull { used, limit },
+            upkeep_room: (ceiling + grown).saturating_sub(used),
+            // The second bound holds across elections, after which the growth counts anew.
+            admits_registrations: grown < limits::CATALOG_GROWTH_BYTES_MAX
+                && used < full_at + limits::UPKEEP_BYTES_MAX + limits::CATALOG_GROWTH_BYTES_MAX,
+        })
     }
 
     /// Number of entries that may be in flight. The state that admits an entry doesn't have those before it,
@@ -217,6 +240,7 @@ impl Admission {
         if let (Some(full), Write::Command(command)) = (full, write)
             && grows(command, state)
             && !(full.admits_upkeep(client.envelope.content_bytes) && state.is_upkeep(command))
+            && !(full.admits_registrations && command.is_registration())
             && !content.id().is_some_and(|id| state.has_applied(&id))
         {
             return Err(full.refusal.clone());
@@ -375,6 +399,7 @@ mod tests {
             state_capacity: None,
             live_bytes: 0,
             least_live_bytes: 0,
+            catalog_growth: CatalogGrowth::default(),
         }
     }
 
@@ -460,6 +485,23 @@ mod tests {
         assert_eq!(upkeep_admitted([2, 8, 8]), [(true, true), (true, false), (false, false)]);
         assert_eq!(upkeep_admitted([20, 1]), [(true, false), (false, false)]);
         assert_eq!(upkeep_admitted([32, 8, 8]), [(true, true), (true, false), (false, false)]);
+    }
+
+    #[test]
+    fn registrations_have_a_bounded_room_that_keys_do_not_take() {
+        let admits = |keys_over: u64, catalog_growth: u64| {
+            let admission = Admission {
+                state_capacity: Some(64 << 20),
+                live_bytes: (64 << 20) + keys_over + catalog_growth,
+                least_live_bytes: 1 << 20,
+                catalog_growth: CatalogGrowth { least: Some(0), bytes: catalog_growth },
+                ..admission()
+            };
+            let full = admission.fullness().expect("it is above its capacity");
+            (full.admits_registrations, full.admits_upkeep(100))
+        };
+        assert_eq!(admits(limits::UPKEEP_BYTES_MAX, 0), (true, false));
+        assert_eq!(admits(limits::UPKEEP_BYTES_MAX - 1_000, limits::CATALOG_GROWTH_BYTES_MAX), (false, true));
     }
 
     #[tokio::test]

@@ -21,7 +21,9 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use spine_core::{CheckKind, GrpcProbe, HttpProbe, Pace, Status, TcpProbe, Thresholds, Ttl};
+use spine_core::{
+    CheckKind, GrpcProbe, HttpProbe, Pace, Status, TcpProbe, Thresholds, Ttl, health::NO_RESPONSE,
+};
 use spine_replica::{
     limits::{PROBE_ANSWER_BYTES_MAX, PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX},
     probe::{Guard, NetProber, ProbeOptions, ProbeResult, Prober, run_check},
@@ -319,6 +321,7 @@ async fn a_target_that_does_not_answer_in_time_is_critical() {
     let finding = ask(probe).await;
     assert_eq!(finding.status, Status::Critical);
     assert!(finding.output.contains("no answer within 50ms"), "{}", finding.output);
+    assert!(finding.output.starts_with(NO_RESPONSE), "a hold knows silence by this");
 }
 
 #[tokio::test]
@@ -333,6 +336,7 @@ async fn what_can_not_be_asked_is_critical_with_the_reason() {
         let finding = ask(http(url)).await;
         assert_eq!(finding.status, Status::Critical, "{url}");
         assert!(finding.output.contains(reason), "{url}: {}", finding.output);
+        assert!(!finding.output.starts_with(NO_RESPONSE), "{url} would be held");
     }
 }
 

@@ -267,7 +267,7 @@ async fn ten_thousand_checks_share_a_bounded_number_of_workers() {
 async fn slow_targets_wait_for_a_worker() {
     let local = local().await;
     let prober = Arc::new(ScriptedProber { takes: Duration::from_secs(9), ..ScriptedProber::default() });
-    let ids: Vec<_> = (0..3_000).map(|n| format!("c{n}")).collect();
+    let ids: Vec<_> = (0..PROBE_RUNS_MAX * 5 / 4).map(|n| format!("c{n}")).collect();
     register(&local, ids.clone(), Thresholds::default()).await;
     let _probes = start(&local, &prober);
     wait("all run in the end", || ids.iter().all(|id| prober.runs_of(id) >= 1)).await;

@@ -20,6 +20,8 @@ pub struct ClientSettings {
     pub retry_join: Vec<String>,
     /// Address of the node.
     pub advertise_addr: Option<String>,
+    /// Its address for other clusters.
+    pub advertise_addr_wan: Option<String>,
     /// Metadata of the node.
     pub node_meta: BTreeMap<String, String>,
     /// Credential of the agent itself.
@@ -39,6 +41,7 @@ impl ClientSettings {
     pub(super) fn merge(&mut self, later: Self) {
         self.node_name = later.node_name.or(self.node_name.take());
         self.advertise_addr = later.advertise_addr.or(self.advertise_addr.take());
+        self.advertise_addr_wan = later.advertise_addr_wan.or(self.advertise_addr_wan.take());
         self.agent_token = later.agent_token.or(self.agent_token.take());
         self.default_token = later.default_token.or(self.default_token.take());
         self.registration_token = later.registration_token.or(self.registration_token.take());
@@ -54,6 +57,7 @@ impl ClientSettings {
             ("node_name", self.node_name.is_some()),
             ("retry_join", !self.retry_join.is_empty()),
             ("advertise_addr", self.advertise_addr.is_some()),
+            ("advertise_addr_wan", self.advertise_addr_wan.is_some()),
             ("node_meta", !self.node_meta.is_empty()),
             ("acl.tokens.agent", self.agent_token.is_some()),
             ("acl.tokens.default", self.default_token.is_some()),
@@ -107,6 +111,10 @@ fn apply(name: &str, member: &Member, content: &mut Content) -> Result<(), &'sta
         "advertiseaddr" => match text()? {
             Some(address) if address.contains("{{") => unusable(TEMPLATE),
             address => settings.advertise_addr = address,
+        },
+        "advertiseaddrwan" => match text()? {
+            Some(address) if address.contains("{{") => unusable(TEMPLATE),
+            address => settings.advertise_addr_wan = address,
         },
         "retryjoin" => {
             for address in texts()? {

@@ -2,7 +2,7 @@
 //!
 //! Only the program `spine` calls this. An embedded server would speak in its program's name.
 
-use std::{sync::Arc, time::Duration};
+use std::{process::Stdio, sync::Arc, time::Duration};
 
 use sd_notify::NotifyState;
 use spine_registry::Registry;
@@ -14,6 +14,10 @@ const STARTED_WITHOUT_PEERS_AFTER: Duration = Duration::from_secs(5);
 /// Interval between two status reports of a starting server. A watchdog period below this interval is not
 /// supported.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for systemd to tell the state of the machine. It takes milliseconds, unless the machine is very busy.
+const SYSTEM_STATE_WITHIN: Duration = Duration::from_secs(2);
+/// File to which the agent's unit writes that state before it stops the agent.
+const SYSTEM_STATE_FILE: &str = "/run/spine-agent.system-state";
 
 /// Reports that the server is ready.
 pub fn ready() {
@@ -44,6 +48,19 @@ pub async fn waiting(wait_status: WaitStatus) {
 /// Reports that the server is stopping, so that systemd waits for it.
 pub fn stopping() {
     notify(&[NotifyState::Stopping]);
+}
+
+/// True if systemd is stopping all units, for a shutdown or a reboot. False without systemd, and if it doesn't say.
+pub async fn is_machine_shutting_down() -> bool {
+    let is_stopping = |state: &[u8]| state.trim_ascii() == b"stopping";
+    if spine_file::read(SYSTEM_STATE_FILE, 64).is_ok_and(|state| is_stopping(&state)) {
+        return true;
+    }
+    let mut command = tokio::process::Command::new("systemctl");
+    // With this variable, `systemctl` would report its own exit status as the unit's.
+    command.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(SYSTEM_STATE_WITHIN, command.output()).await;
+    matches!(output, Ok(Ok(output)) if is_stopping(&output.stdout))
 }
 
 /// Sends two watchdog notifications in each of systemd's watchdog periods. Each one proves that the runtime

@@ -394,6 +394,7 @@ fn settings_with_an_equivalent_are_read_and_the_others_named_once() {
         r#"{"node_name": "edge", "retry_join": ["b", "a"], "recursors": ["10.0.0.2"], "server": false}"#;
     let read = Host::with(&[("a.hcl", first), ("b.json", second)]).read().unwrap();
     let expected = ClientSettings {
+        advertise_addr_wan: None,
         node_name: Some("edge".to_owned()),
         retry_join: ["a", "fd00::1", "fd00::2", "b"].map(str::to_owned).into(),
         advertise_addr: None,

@@ -6,6 +6,7 @@ use spine_native::internal::feed::encode_stored;
 use super::*;
 use crate::limits::{
     AGENT_COPIES_BYTES_MAX, AGENT_COPIES_MAX, AGENT_COPY_DELAY_MAX, AGENT_COPY_IDLE_MAX, AGENT_COPY_LAG_MAX,
+    AGENT_LAST_LISTS_BYTES_MAX,
 };
 
 const INTERVAL: Duration = Duration::from_millis(1_500);
@@ -358,4 +359,18 @@ fn a_busy_server_of_a_large_fleet_gets_few_syncs() {
         }
     }
     assert_eq!(syncs, 3);
+}
+
+#[test]
+fn a_list_stays_for_an_outage_until_newer_ones_need_its_room() {
+    let (mut rig, ..) = Rig::with_web();
+    let id = |service| ListId::of(&key(service));
+    let list = LastList { bytes: AGENT_LAST_LISTS_BYTES_MAX / 2, ..rig.table.last(&id("web")).unwrap() };
+    assert_eq!((list.facts.index, list.endpoints.len()), (7, 1));
+    for service in ["a", "b", "c"] {
+        rig.table.keep_last(id(service), list.clone());
+    }
+    assert_eq!(["a", "b", "c"].map(|service| rig.table.last(&id(service)).is_some()), [false, true, true]);
+    let saved: Vec<_> = rig.table.lists_to_save().into_iter().map(|(id, _)| id).collect();
+    assert_eq!(saved, [id("c"), id("web")]);
 }

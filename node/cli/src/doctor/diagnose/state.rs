@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use spine_client::proto as v1;
+
 use super::{ClusterFacts, Diagnosis, Finding, size};
 use crate::doctor::finding::Verdict;
 
@@ -107,8 +109,20 @@ pub(super) fn mass_failure(facts: &ClusterFacts) -> Vec<Finding> {
         Some(suspects) => vec![Finding::warn(
             CHECK,
             "",
-            format!("{suspects} instances turned critical at once and are held"),
-            "check whether the servers can reach the services; if the services are really down: spine health release",
+            format!("{suspects} instances fell silent at once and are held"),
+            "check the network between them and the servers; if the services are really down: spine health release",
         )],
+    }
+}
+
+/// Warns of each service that its config entries or a maintenance keep from its callers.
+pub(super) fn outages(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "callers";
+    match &facts.outages {
+        Ok(outages) => {
+            let measured = |it: &v1::FailingSubject| format!("{} is down: {}", it.service, it.output);
+            outages.iter().map(|it| Finding::warn(CHECK, "", measured(it), it.remedy.as_str())).collect()
+        }
+        Err(obstacle) => super::not_answered(CHECK, obstacle),
     }
 }

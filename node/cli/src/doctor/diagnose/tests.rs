@@ -358,6 +358,7 @@ fn of(count: u64) -> ClusterFacts {
         voters: None,
         mirror: Ok(None),
         links: Ok(Vec::new()),
+        outages: Ok(Vec::new()),
         syncs: Ok(Vec::new()),
         governance: Ok(v1::GovernanceStatusResponse {
             mode: v1::GovernanceMode::Writes.into(),

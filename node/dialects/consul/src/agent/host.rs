@@ -1,13 +1,14 @@
 //! `/v1/spine/host`: calls of a host agent. It registers its node, keeps the lease of that node, learns what
 //! the catalog has on it and which servers there are, and reports the results of checks.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use http::StatusCode;
 use spine_core::{
     AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind, CheckUpdate,
-    Command, ExistingChecks, Feature, HostRows, HostView, Index, Instance, NodeDefinition, NodeName,
-    NodeServices, OneCheck, Register, Registration, Scope, Status, Thresholds, Ttl, UpdateSource,
+    Command, Deregister, ExistingChecks, Feature, HostRows, HostView, Index, Instance, NodeDefinition,
+    NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status, Target, Thresholds, Ttl,
+    UpdateSource,
     access::{Access, Need, Resource},
     catalog::HostRowId,
     host_lease_output,
@@ -22,12 +23,14 @@ use crate::{
     host::{HostRegistration, HostState, LeaseRenewal, ProbeReport, Removed, path},
     reply::Reply,
     routes::{Route, route_table},
+    unsupported,
 };
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
     (path::REGISTER) PUT register;
     (path::LEASE) PUT renew;
+    (path::SHUTDOWN) PUT shut_down;
     (path::STATE) GET state;
     (path::SERVERS) GET server_list::answer;
     (path::CHECKS) GET checks;
@@ -37,6 +40,8 @@ pub(crate) static ROUTES: &[Route] = route_table! {
 
 /// Check that is the lease of a host, as Consul calls it.
 const LEASE: &str = "serfHealth";
+/// Critical check of a host that shuts down. The lease can't say that, because sessions would end with it.
+const SHUTDOWN: &str = "_host_shutdown";
 /// Time for which the node of a host stays registered after its lease has ended.
 const KEPT: Ttl = Ttl::seconds(72 * 60 * 60);
 
@@ -65,6 +70,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     // An unchanged registration keeps the old deadline, but a restarted agent counts on a whole lease.
     let needs_renewal = !has_rebooted && lease_of(&call, &node).is_some();
     let renewal = lease_report(&node, &body.problems)?;
+    let shutdown = CheckKey { node: node.clone(), id: CheckId::parse(SHUTDOWN)? };
     let register = Register {
         node,
         node_update: Some(definition(body)),
@@ -83,6 +89,44 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     if needs_renewal {
         call.propose(Command::CheckUpdate(renewal)).await?;
     }
+    if call.unrestricted_view().ask(&OneCheck(shutdown.clone()))?.value.is_some() {
+        let removal =
+            Deregister { node: shutdown.node, target: Target::Check(shutdown.id), scope: Scope::Host };
+        call.propose(Command::Deregister(removal)).await?;
+    }
+    Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Takes the instances of a host out of lookups until it registers again. They weren't healthy when its lease ends, so
+/// they count for no hold.
+pub(crate) async fn shut_down(call: Call) -> HandlerResult {
+    let node = agents_node(&call)?;
+    call.require(agents_need(&node))?;
+    if call.registry().rules() < Feature::HostsAnnounceShutdown.level() {
+        return Err(unsupported::error("the shutdown of a host before `spine upgrade finalize`"));
+    }
+    // Only a registration of the host removes the check, so another node would keep it for ever.
+    lease_of(&call, &node).ok_or_else(|| Failure::UnknownCheckId(LEASE.to_owned()))?;
+    let check = CheckDefinition {
+        id: CheckId::parse(SHUTDOWN)?,
+        name: "Host Shutdown".into(),
+        notes: "".into(),
+        service: None,
+        status: Some(Status::Critical),
+        output: "The machine has shut down".into(),
+        kind: CheckKind::External,
+        deregister_after: None,
+        thresholds: Thresholds::default(),
+    };
+    let register = Register {
+        node,
+        node_update: None,
+        service: None,
+        checks: vec![check],
+        existing: ExistingChecks::Overwrite,
+        heartbeat: None,
+    };
+    call.propose(Command::Register(Box::new(register))).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
@@ -127,18 +171,15 @@ fn lease_of(call: &Call, node: &NodeName) -> Option<Arc<Check>> {
 
 fn definition(body: HostRegistration) -> NodeDefinition {
     let address = body.address;
-    let by_version: &[&str] = match address.parse() {
-        Ok(IpAddr::V4(_)) => &["lan_ipv4", "wan_ipv4"],
-        Ok(IpAddr::V6(_)) => &["lan_ipv6", "wan_ipv6"],
-        Err(_) => &[],
-    };
-    let tags = ["lan", "wan"].iter().chain(by_version);
-    NodeDefinition {
-        id: body.id,
-        tagged_addresses: tags.map(|tag| (Arc::from(*tag), address.clone())).collect(),
-        address,
-        meta: body.node_meta,
+    let wan = if body.wan_address.is_empty() { address.clone() } else { body.wan_address };
+    let mut tagged_addresses = BTreeMap::new();
+    for (network, address) in [("lan", &address), ("wan", &wan)] {
+        let version = address.parse().map(|ip: IpAddr| if ip.is_ipv4() { "ipv4" } else { "ipv6" });
+        let tags =
+            version.map(|version| format!("{network}_{version}")).into_iter().chain([network.to_owned()]);
+        tagged_addresses.extend(tags.map(|tag| (tag.into(), address.clone())));
     }
+    NodeDefinition { id: body.id, tagged_addresses, address, meta: body.node_meta }
 }
 
 fn lease_check(lease: Ttl, proof: AgentProof, problems: &[String]) -> Result<CheckDefinition, Failure> {

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use spine_core::{
-    Answer, Command, Deregister, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey, Interest,
-    NodeServices, Outcome, Service, Status, Target,
+    Answer, Command, Deregister, Endpoint, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey,
+    Interest, NodeServices, Outcome, Service, ServiceName, Status, Target,
 };
 use spine_model::catalog::ServiceBody;
 use spine_registry::{
     internal::registration::{Agent, Registered},
+    reach::outages,
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -48,11 +49,17 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
         heartbeat: call.settings().default_service_ttl.filter(|_| !call.params.has(NO_HEARTBEATS)),
     };
     let mut reply = Reply::empty(StatusCode::OK).with_ignored(&ignored);
-    if let Some(address) = call.healthy_elsewhere(&service.service) {
+    let present = call.present_instance(&service.service);
+    if let Some(address) = present.as_ref().and_then(|row| healthy_elsewhere(row, &service.service)) {
         reply = reply.with(REPLACED, address);
     }
     let cx = call.context(Consistency::Linearizable);
-    Ok(match agent.register(call.registry(), &cx, service, sidecar).await? {
+    // A heartbeat changes nothing for callers, and must not cost a read of the whole service.
+    let is_repeat = present.is_some_and(|row| row.instance.service == service.service);
+    let changed = (!is_repeat).then(|| service.service.name.clone());
+    let registered = agent.register(call.registry(), &cx, service, sidecar).await?;
+    let reply = reply.with_all(call.outage_warning(changed.as_ref()));
+    Ok(match registered {
         Registered::Whole => reply,
         Registered::WithoutSidecar => {
             reply.with(LEFT_OUT, HeaderValue::from_static("Connect.SidecarService"))
@@ -70,28 +77,43 @@ const LEFT_OUT: HeaderName = HeaderName::from_static("x-spine-not-supported");
 /// Response header: address of a healthy instance that was replaced by a registration with the same ID.
 const REPLACED: HeaderName = HeaderName::from_static("x-spine-replaced");
 
+/// Response header: effect of a write that its sender may not expect.
+const WARNING: HeaderName = HeaderName::from_static("x-spine-warning");
+
 impl Call {
-    /// Returns the current address of the instance with the same ID, if it is healthy and has another
-    /// address. Most likely two machines register the same default ID through one server, and keep replacing
-    /// each other.
-    fn healthy_elsewhere(&self, service: &Service) -> Option<HeaderValue> {
+    /// Header after a write, if the config entries of a service now lead to no instance.
+    pub(crate) fn outage_warning(&self, service: Option<&ServiceName>) -> HeaderMap {
+        let warning = service.and_then(|service| {
+            let view = self.registry().newest_view(&self.context(Consistency::Stale));
+            outages::warning_after_write(&view, self.datacenter(), service)?.parse().ok()
+        });
+        warning.map(|text| (WARNING, text)).into_iter().collect()
+    }
+
+    /// Instance that a registration is about to replace.
+    fn present_instance(&self, service: &Service) -> Option<Endpoint> {
         let key = InstanceKey { node: self.node().ok()?, id: service.id.clone() };
         let state = self.registry().newest_view(&self.context(Consistency::Stale));
-        let present = state.ask(&InstanceHealth(key)).ok()?.value?;
-        let before = &present.instance.service;
-        let has_moved = before.address != service.address || before.port != service.port;
-        if !has_moved || present.checks.is_empty() || present.status() != Status::Passing {
-            return None;
-        }
-        let address = format!("{}:{}", present.address(), before.port);
-        tracing::warn!(
-            id = %service.id,
-            before = address,
-            now = format!("{}:{}", service.address, service.port),
-            "a registration replaces a healthy instance with the same ID; give each instance an ID of its own"
-        );
-        HeaderValue::from_str(&address).ok()
+        state.ask(&InstanceHealth(key)).ok()?.value
     }
+}
+
+/// Returns the address of the present instance, if it is healthy and the registration has another address. Most likely
+/// two machines register the same default ID through one server, and keep replacing each other.
+fn healthy_elsewhere(present: &Endpoint, service: &Service) -> Option<HeaderValue> {
+    let before = &present.instance.service;
+    let has_moved = before.address != service.address || before.port != service.port;
+    if !has_moved || present.checks.is_empty() || present.status() != Status::Passing {
+        return None;
+    }
+    let address = format!("{}:{}", present.address(), before.port);
+    tracing::warn!(
+        id = %service.id,
+        before = address,
+        now = format!("{}:{}", service.address, service.port),
+        "a registration replaces a healthy instance with the same ID; give each instance an ID of its own"
+    );
+    HeaderValue::from_str(&address).ok()
 }
 
 /// Removes a service with its checks.

@@ -22,7 +22,7 @@ async fn register_without_check(apis: &BothApis) {
 }
 
 #[tokio::test]
-async fn held_instances_get_requests_until_they_are_released() {
+async fn held_instances_get_requests_until_a_healthy_one_comes() {
     let apis = BothApis::start().await;
     let client = apis.client.within(SOON);
     for number in 0..MASS_FAILURE_MIN {
@@ -33,10 +33,11 @@ async fn held_instances_get_requests_until_they_are_released() {
     }
     let resolver = client.resolver("photo").start().await.unwrap();
     apis.registry.local.advance(Ttl::seconds(6));
+    assert_eq!(client.catalog.resolve("photo").await.unwrap().targets.len(), MASS_FAILURE_MIN);
+    until_targets(&resolver, MASS_FAILURE_MIN).await;
     register_without_check(&apis).await;
-    until_targets(&resolver, MASS_FAILURE_MIN + 1).await;
-    assert_eq!(client.health.release_hold().await.unwrap(), MASS_FAILURE_MIN as u64);
     until_targets(&resolver, 1).await;
+    assert_eq!(client.health.release_hold().await.unwrap(), MASS_FAILURE_MIN as u64);
     assert_eq!(resolver.registered(), MASS_FAILURE_MIN + 1);
 }
 

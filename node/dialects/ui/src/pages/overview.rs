@@ -8,9 +8,8 @@ use spine_registry::{
 
 use super::{
     PageResult, changes,
-    parts::{capitalized, counted, excerpt, needs_nodes, node_link, service_link},
+    parts::{capitalized, counted, excerpt, needs_nodes, node_link, outage_line, service_link},
     services::{self, ServiceWithSidecars},
-    targets,
     topology::may_read_service,
 };
 use crate::{
@@ -29,19 +28,22 @@ const CHANGES_SHOWN: usize = 6;
 pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
     let mut page = Page::new("Overview");
     let upkeep = visit.site.host.as_ref().and_then(|host| host.upkeep());
-    let overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref(), CHANGES_SHOWN)?;
+    let mut overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref(), CHANGES_SHOWN)?;
+    overview.upkeep.extend(overview::full_state(&visit.view, &*visit.site.registry));
     let summaries = &overview.summaries.services;
     // Without a credential such a page is replaced by the login form.
     if overview.is_restricted && summaries.is_empty() && visit.view.context().credential.is_none() {
         page.paragraph(quiet("There is no service that you may read."));
         return Ok(page);
     }
-    let services = ServiceWithSidecars::all(&overview.summaries);
+    let services = ServiceWithSidecars::all(&overview.summaries, &overview.outages);
     let by_service = Tally::of(services.iter().map(ServiceWithSidecars::condition));
     let by_instance = Tally::sum(summaries.iter().map(|summary| visit.tally(summary)));
 
     let mut verdict = verdict(&overview, by_service);
-    add_drained_outages(&mut verdict, visit, &services);
+    for outage in overview.outages.found.values().take(FAILURES_SHOWN) {
+        verdict.detail.0.extend([service_link(&outage.service)].into_iter().chain(outage_line(outage)));
+    }
     verdict.detail.0.extend(needs_nodes(visit));
     page.blocks.push(Block::Verdict(verdict));
     let counts = by_service.with_bar();
@@ -127,23 +129,6 @@ fn verdict(overview: &Overview, services: Tally) -> Verdict {
             .push(problem.map_or_else(|| text(&sentence), |own| Piece::Health(own, sentence.clone())));
     }
     verdict
-}
-
-/// Names the services whose split leads only to instances in maintenance. They have healthy ones, and look harmless.
-fn add_drained_outages(verdict: &mut Verdict, visit: &Visit, all: &[ServiceWithSidecars<'_>]) {
-    let partly_drained =
-        all.iter().filter(|it| it.condition() == Condition::Maintenance && it.own.count(Status::Passing) > 0);
-    let split =
-        partly_drained.filter_map(|it| Some((&it.own.name, services::known_shares(visit, it.own, true)?)));
-    for (name, shares) in split.take(FAILURES_SHOWN) {
-        if targets::is_outage(&targets::of_shares(visit, &shares, &|_| true)) {
-            verdict.status = verdict.status.max(Some(Condition::Warning));
-            verdict
-                .detail
-                .0
-                .extend([service_link(name), Condition::Warning.mark("no share has a healthy instance")]);
-        }
-    }
 }
 
 fn restart(finding: &Finding) -> Figure {

@@ -9,15 +9,18 @@ use std::{
 
 use http::StatusCode;
 use spine_core::{
-    Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName,
+    Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName, Status,
     access::{Access, Need, Resource},
 };
-use spine_registry::history;
+use spine_registry::{history, reach::outages::Outage};
 
 use crate::{
     condition::Condition,
     limits,
-    page::{Field, Form, Input, Line, Page, Piece, cells, health, lasting, link, quiet, tag, text, wrapped},
+    page::{
+        Field, Form, Input, Line, Page, Piece, cells, health, lasting, link, output, quiet, tag, text,
+        wrapped,
+    },
     path::PagePath,
     visit::Visit,
 };
@@ -210,4 +213,13 @@ pub(super) fn key_link(key: &Key) -> Piece {
 
 pub(super) fn lease_link(id: LeaseId) -> Piece {
     link(uuid::Uuid::from_u128(id.0), PagePath::Lease(id))
+}
+
+/// Cause of an outage, and the command that mends it.
+pub(crate) fn outage_line(outage: &Outage) -> [Piece; 3] {
+    [
+        Piece::Health(Status::Critical, format!("is down: {}.", excerpt(&outage.cause))),
+        quiet("Run:"),
+        output(&outage.remedy),
+    ]
 }

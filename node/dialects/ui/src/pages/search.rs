@@ -24,7 +24,11 @@ pub(super) fn page(visit: &Visit) -> PageResult {
         return Ok(page);
     }
     let summaries = visit.view.ask(&ServiceSummaries)?;
-    let services = services::found(visit, &search, &ServiceWithSidecars::all(&summaries.value))?;
+    let services = services::found(
+        visit,
+        &search,
+        &ServiceWithSidecars::all(&summaries.value, &visit.outages(&summaries.value)),
+    )?;
     if !services.is_empty() {
         page.heading("Services");
         services::add_table(&mut page, visit, services, summaries.is_restricted);

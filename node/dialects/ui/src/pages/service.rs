@@ -5,13 +5,14 @@ use std::cmp::Reverse;
 use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary};
 use spine_registry::{
     history::{self, Described, History},
+    reach::outages,
     shares::{ShareSource, Shares},
 };
 
 use super::{
     PageResult, changes,
     instances::{self, InstanceWithSidecar, check_line, drain_buttons},
-    parts::{below, counted, excerpt, instance_link, missing, needs_nodes},
+    parts::{below, counted, excerpt, instance_link, missing, needs_nodes, outage_line},
     services::{known_shares, share_bar},
     targets::{self, TargetHealth},
     topology,
@@ -62,6 +63,11 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
         let detail =
             if verdict.status == Some(Condition::Maintenance) { verdict.detail } else { Line::default() };
         verdict = Verdict { status: Some(Condition::Warning), headline, detail };
+    }
+    if let Some(outage) = outages::of_service(&visit.view, &visit.status.datacenter, name) {
+        verdict.status = Some(Condition::Critical);
+        "Callers reach no instance".clone_into(&mut verdict.headline);
+        verdict.detail.0.splice(..0, [text(name)].into_iter().chain(outage_line(&outage)));
     }
     verdict.detail.0.extend(unserved);
     verdict.detail.0.extend(

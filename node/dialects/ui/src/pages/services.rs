@@ -12,6 +12,7 @@ use spine_core::{
 };
 use spine_registry::{
     Error,
+    reach::outages::Outages,
     shares::{self, ShareSource, Shares},
 };
 
@@ -40,7 +41,7 @@ pub(super) struct ServiceWithSidecars<'a> {
 
 impl<'a> ServiceWithSidecars<'a> {
     /// Joins each service with the one that has the default name of its sidecars.
-    pub(super) fn all(list: &'a ServiceList) -> Vec<Self> {
+    pub(super) fn all(list: &'a ServiceList, outages: &Outages) -> Vec<Self> {
         let summaries = &list.services;
         let by_owner = |summary: &'a ServiceSummary| {
             Some((summary.name.as_str().strip_suffix(SIDECAR_SUFFIX)?, summary))
@@ -50,7 +51,12 @@ impl<'a> ServiceWithSidecars<'a> {
             let name = own.name.as_str();
             // A sidecar has no sidecar. A service with such a name keeps a row of its own.
             let sidecars = sidecars.get(name).copied().filter(|_| !name.ends_with(SIDECAR_SUFFIX));
-            Self { own, sidecars, severity: list.severity(own, sidecars) }
+            let is_down = outages.found.contains_key(&own.name.folded());
+            Self {
+                own,
+                sidecars,
+                severity: list.severity(own, sidecars).max(is_down.then_some(Severity::Down)),
+            }
         };
         let mut listed: Vec<_> = summaries.iter().map(with_sidecars).collect();
         let joined: BTreeSet<_> = listed.iter().filter_map(|service| Some(&service.sidecars?.name)).collect();
@@ -73,7 +79,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Services");
     let search = Search::with_status(&mut page, visit, "Name, tag or node");
     let answer = visit.view.ask(&ServiceSummaries)?;
-    let all = ServiceWithSidecars::all(&answer.value);
+    let all = ServiceWithSidecars::all(&answer.value, &visit.outages(&answer.value));
     let services = found(visit, &search, &all)?;
 
     let by_status = Tally::of(services.iter().map(ServiceWithSidecars::condition)).pieces();

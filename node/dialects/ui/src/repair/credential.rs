@@ -8,13 +8,12 @@ use spine_core::{
     NewestAuditRecords, WallTime,
     access::{ANONYMOUS, CredentialId, Governance},
 };
-use spine_registry::{Error, access::hash_secret};
+use spine_registry::{Error, access::hash_secret, internal::shell};
 
 use super::{Change, Plan, Write};
 use crate::{
     page::{Line, code, quiet, strong, text, time},
     pages::parts::excerpt,
-    shell,
     visit::Visit,
 };
 

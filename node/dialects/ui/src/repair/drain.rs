@@ -11,6 +11,7 @@ use spine_core::{
 use spine_registry::{
     Error,
     internal::maintenance::{self, Maintenance},
+    internal::shell,
     shares::{self, Shares},
 };
 
@@ -23,7 +24,6 @@ use crate::{
         parts::{counted, excerpt, service_link},
         targets::{self, Stays, TargetHealth},
     },
-    shell,
     visit::Visit,
 };
 

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use spine_core::{AllChecks, Command, EndpointsOn, MassFailure, ServiceHealth, Status};
-use spine_registry::Error;
+use spine_registry::{Error, internal::shell};
 
 use super::{Change, Plan, Write};
 use crate::{
     limits::UI_ROWS_MAX,
     page::{Line, text},
     pages::parts::{counted, service_link},
-    shell,
     visit::Visit,
 };
 

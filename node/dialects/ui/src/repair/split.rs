@@ -10,7 +10,7 @@ use spine_model::{
     config_entry::edit::{self, Editable, Resolver, Split, Splitter},
     says_nothing,
 };
-use spine_registry::Error;
+use spine_registry::{Error, internal::shell};
 
 use super::{Change, Plan, Write, managed, write::unchanged};
 use crate::{
@@ -21,7 +21,6 @@ use crate::{
         targets::{self, SHARES_CHECKED, TargetHealth},
         topology::may_read_service,
     },
-    shell,
     visit::Visit,
 };
 

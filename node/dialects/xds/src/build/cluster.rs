@@ -30,8 +30,10 @@ const FAILURES: u32 = 3;
 const EJECTION: Duration = Duration::from_secs(30);
 /// Default interval in which ejections end.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Default share of a service's instances that a gateway ejects at most, in percent.
-const GATEWAY_EJECTION_PERCENT: u32 = 50;
+/// Default share of a service's instances that a gateway or a gRPC client ejects at most, in percent.
+const PARTIAL_EJECTION_PERCENT: u32 = 50;
+/// Percent of usable instances below which Envoy ignores its ejections: the least value that doesn't turn that off.
+const ALL_EJECTED_BELOW: f64 = 1.0;
 /// Retries at the same time. With Envoy's default of 3, requests fail when an instance dies under load.
 const CONCURRENT_RETRIES: u32 = 1_024;
 /// Default limit of a gateway on its connections to a service, and on its requests.
@@ -51,15 +53,11 @@ const OVERPROVISIONING: u32 = 500;
 /// Cluster of Envoy whose endpoints come on the stream.
 pub(super) fn for_envoy(name: &str, settings: &UpstreamSettings, protocol: &str, policy: &str) -> Cluster {
     let check = &settings.passive_health_check;
-    let is_default = *check
-        == PassiveHealthCheck {
-            interval: check.interval,
-            base_ejection_time: check.base_ejection_time,
-            ..PassiveHealthCheck::default()
-        };
+    let is_default = has_default_rules(check);
     // By default Envoy ignores ejections once they concern half of the instances. With a limit on their share
     // it ignores them if all are ejected, as after the others have left.
-    let panic_below = if check.max_ejection_percent.is_some_and(|share| share < 100) { 1.0 } else { 0.0 };
+    let panic_below =
+        if check.max_ejection_percent.is_some_and(|share| share < 100) { ALL_EJECTED_BELOW } else { 0.0 };
     let gateway_failures = check.consecutive_gateway_failure;
     Cluster {
         lb_policy: LbPolicy::from_str_name(&policy.to_ascii_uppercase())
@@ -98,6 +96,24 @@ pub(super) fn for_envoy(name: &str, settings: &UpstreamSettings, protocol: &str,
     }
 }
 
+/// Lets a cluster whose requests can time out use its ejected instances once no other and no failover is left.
+///
+/// Envoy counts a timeout like a failed connection, so one slow URL ejects all instances. Explicit rules keep their
+/// effect.
+pub(super) fn never_empty(mut cluster: Cluster, settings: &UpstreamSettings) -> Cluster {
+    if has_default_rules(&settings.passive_health_check) {
+        let healthy_panic_threshold = Some(Percent { value: ALL_EJECTED_BELOW });
+        cluster.common_lb_config = Some(CommonLbConfig { healthy_panic_threshold });
+    }
+    cluster
+}
+
+/// True if the settings change at most the times of ejections.
+fn has_default_rules(check: &PassiveHealthCheck) -> bool {
+    let PassiveHealthCheck { interval, base_ejection_time, .. } = *check;
+    *check == PassiveHealthCheck { interval, base_ejection_time, ..PassiveHealthCheck::default() }
+}
+
 /// False for the policies that hash. Envoy leaves degraded instances out of their tables.
 pub(super) fn can_use_degraded(policy: &str) -> bool {
     !matches!(policy, "ring_hash" | "maglev")
@@ -128,7 +144,7 @@ pub(crate) fn with_gateway_defaults(mut settings: UpstreamSettings) -> UpstreamS
     let check = &mut settings.passive_health_check;
     check.enforcing_consecutive_5xx.get_or_insert(if check.consecutive_5xx.is_some() { 100 } else { 0 });
     check.consecutive_gateway_failure.get_or_insert(check.max_failures.unwrap_or(FAILURES));
-    check.max_ejection_percent.get_or_insert(GATEWAY_EJECTION_PERCENT);
+    check.max_ejection_percent.get_or_insert(PARTIAL_EJECTION_PERCENT);
     let limits = &mut settings.limits;
     for limit in
         [&mut limits.max_connections, &mut limits.max_pending_requests, &mut limits.max_concurrent_requests]
@@ -139,17 +155,21 @@ pub(crate) fn with_gateway_defaults(mut settings: UpstreamSettings) -> UpstreamS
 }
 
 /// Cluster of a gRPC client. It can't count consecutive failures, so it ejects an instance that fails nearly
-/// all calls of an interval.
+/// all calls of an interval. A missed deadline counts as a failure, so by default one instance always stays.
 pub(super) fn for_grpc(name: &str, settings: &UpstreamSettings) -> Cluster {
-    Cluster {
-        outlier_detection: Some(OutlierDetection {
-            enforcing_failure_percentage: Some(100),
-            failure_percentage_minimum_hosts: Some(1),
-            failure_percentage_request_volume: Some(FAILURES),
-            ..ejections(&settings.passive_health_check)
-        }),
-        ..discovered(name, settings, None)
+    let check = &settings.passive_health_check;
+    let mut detection = OutlierDetection {
+        enforcing_failure_percentage: Some(100),
+        failure_percentage_minimum_hosts: Some(1),
+        failure_percentage_request_volume: Some(FAILURES),
+        ..ejections(check)
+    };
+    if has_default_rules(check) {
+        // The client compares the share before each ejection, so that alone wouldn't keep an only instance.
+        detection.failure_percentage_minimum_hosts = Some(2);
+        detection.max_ejection_percent = Some(PARTIAL_EJECTION_PERCENT);
     }
+    Cluster { outlier_detection: Some(detection), ..discovered(name, settings, None) }
 }
 
 /// Cluster with one address. Limits are left to the callers.

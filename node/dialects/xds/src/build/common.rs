@@ -1,11 +1,9 @@
 //! Names, addresses, matchers and other small parts of resources.
 
-use std::{
-    net::{IpAddr, Ipv4Addr},
-    time::Duration,
-};
+use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+pub(super) use spine_registry::reach::ip_of;
 
 use crate::envoy::{
     Address, AggregatedConfigSource, ApiVersion, ConfigSource, DataSource, HeaderAppendAction, HeaderMatcher,
@@ -39,11 +37,6 @@ pub(crate) fn is_http(protocol: &str) -> bool {
 
 pub(super) fn is_http2(protocol: &str) -> bool {
     matches!(protocol, "http2" | "grpc")
-}
-
-/// IP address of a registered host. `None` for a name, which Envoy doesn't resolve in endpoints.
-pub(super) fn ip_of(host: &str) -> Option<IpAddr> {
-    if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() }
 }
 
 pub(super) fn address(host: &impl ToString, port: u16) -> Address {

@@ -3,23 +3,25 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     sync::Arc,
 };
 
 use spine_core::{
-    Endpoint, Interest, Status,
+    Interest,
     stored::{
-        ChainNode, ChainResolver, ChainSplit, ChainTarget, ConfigEntry, ConfigKey, ConfigKind,
-        DiscoveryChain, StoredRow,
+        ChainNode, ChainResolver, ChainSplit, ConfigEntry, ConfigKey, ConfigKind, DiscoveryChain, StoredRow,
     },
 };
-use spine_model::{config_entry::mesh::MeshTls, filter::SubsetFilter};
-use spine_registry::mesh::settings::{self, HeaderChanges, LoadBalancer, Split, UpstreamSettings};
+use spine_model::config_entry::mesh::MeshTls;
+pub(crate) use spine_registry::reach::Instances;
+use spine_registry::{
+    mesh::settings::{self, HeaderChanges, LoadBalancer, Split, UpstreamSettings},
+    reach::{Calls, Division, Group, Selection},
+};
 
 use super::{
     cluster,
-    common::{address, duration, ip_of, millis, resource_name, with_part},
+    common::{address, duration, millis, resource_name, with_part},
     route,
     tls::{self, TrustDomain},
     web_socket,
@@ -29,6 +31,9 @@ use crate::{
     resource::{Name, Resource, Snapshot},
     stream::ClientKind,
 };
+
+/// Subset in the name of the cluster with the versions that a split doesn't name.
+const UNNAMED_VERSIONS: &str = "*";
 
 /// Called service, and all about the caller that its resources depend on. Callers with equal keys share them.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -53,9 +58,6 @@ pub(crate) struct UpstreamConfig {
     pub interest: Interest,
 }
 
-/// Instances of the services in a chain: their proxies for Envoy, and themselves for gRPC clients.
-pub(crate) type Instances = BTreeMap<Arc<str>, Vec<Endpoint>>;
-
 /// Resources for calling a service.
 pub(crate) struct Upstream {
     pub protocol: Arc<str>,
@@ -69,8 +71,10 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     pub(crate) fn build(key: &UpstreamKey, config: &UpstreamConfig, instances: &Instances) -> Self {
+        let calls =
+            Calls { chain: &config.chain, instances, datacenter: &config.domain.datacenter, port: &key.port };
         let mut builder =
-            Builder { key, config, instances, destinations: BTreeMap::new(), output: Snapshot::default() };
+            Builder { key, config, calls, destinations: BTreeMap::new(), output: Snapshot::default() };
         for (id, node) in &config.chain.nodes {
             if let ChainNode::Resolver(resolver) = node {
                 let destination = builder.resolve(resolver);
@@ -86,7 +90,7 @@ impl Upstream {
             route::resource(&route::outbound(&name, vec![route::virtual_host("*", routes.clone())]));
         Self {
             protocol: config.chain.protocol.clone(),
-            clusters: builder.into_clusters(&resource.clusters),
+            clusters: builder.into_clusters(&routes, &resource.clusters),
             routes,
             route_resource: resource.into(),
         }
@@ -108,8 +112,8 @@ impl Upstream {
 struct Builder<'a> {
     key: &'a UpstreamKey,
     config: &'a UpstreamConfig,
-    instances: &'a Instances,
-    /// Resolvers by the ids of their nodes.
+    calls: Calls<'a>,
+    /// Resolvers by the ids of their nodes, and the versions that a split doesn't name by the id of the splitter.
     destinations: BTreeMap<&'a str, Destination<'a>>,
     output: Snapshot,
 }
@@ -119,8 +123,7 @@ struct Destination<'a> {
     cluster: String,
     resolver: &'a ChainResolver,
     balancer: LoadBalancer,
-    /// Healthy instances with their weights, of each target that has some: the first ones get the traffic.
-    groups: Vec<BTreeMap<SocketAddr, u16>>,
+    selection: Selection,
 }
 
 impl<'a> Builder<'a> {
@@ -133,74 +136,29 @@ impl<'a> Builder<'a> {
         self.key.client == ClientKind::Envoy && &*self.config.chain.protocol == "http"
     }
 
-    /// Target of a resolver, and then those of its failover.
-    fn targets(&self, resolver: &'a ChainResolver) -> impl Iterator<Item = &'a ChainTarget> + use<'a> {
-        let targets = &self.config.chain.targets;
-        [&resolver.target].into_iter().chain(&resolver.failover).map(|id| &targets[id])
-    }
-
-    /// Other data centre or peer of a target. Empty if it is in this cluster.
-    fn remote_place(&self, ChainTarget { target, .. }: &'a ChainTarget) -> &'a str {
-        if target.datacenter == self.config.domain.datacenter { &target.peer } else { &target.datacenter }
-    }
-
     fn resolve(&mut self, resolver: &'a ChainResolver) -> Destination<'a> {
         let first = &self.config.chain.targets[&resolver.target];
         let to = &first.target.to;
-        let mut groups: Vec<BTreeMap<_, _>> = Vec::new();
-        for target in self.targets(resolver) {
-            // Only Envoy goes on to the failover by itself, when it has ejected the others.
-            if self.key.client == ClientKind::Grpc && !groups.is_empty() {
-                break;
-            }
-            let mut weights = self.weights(target);
-            weights.retain(|address, _| !groups.iter().any(|earlier| earlier.contains_key(address)));
-            groups.extend((!weights.is_empty()).then_some(weights));
+        let mut selection = self.calls.select(resolver);
+        for problem in std::mem::take(&mut selection.problems) {
+            self.output.warn(problem);
+        }
+        // Only Envoy goes on to the failover by itself, when it has ejected the others.
+        if self.key.client == ClientKind::Grpc {
+            selection.groups.truncate(1);
         }
         Destination {
             cluster: with_part(
                 &resource_name(&to.service, &to.subset, &self.key.port),
                 '/',
-                self.remote_place(first),
+                self.calls.remote_place(first),
             ),
             resolver,
             balancer: self
                 .settings(ConfigKind::ServiceResolver, &to.service, settings::Resolver::of)
                 .load_balancer,
-            groups,
+            selection,
         }
-    }
-
-    /// Addresses of a target's healthy instances. A critical one is left out, and not marked: a proxy then
-    /// forgets that it had ejected it, and uses it as soon as it passes.
-    fn weights(&mut self, target: &'a ChainTarget) -> BTreeMap<SocketAddr, u16> {
-        let service = &target.target.to.service;
-        let place = self.remote_place(target);
-        let mut weights = BTreeMap::new();
-        let filter = match SubsetFilter::compile(&target.subset.filter) {
-            Ok(filter) if place.is_empty() => filter,
-            other => {
-                let problem = other
-                    .err()
-                    .unwrap_or_else(|| format!("calls to the data centre or peer {place} are not supported"));
-                self.output.warn(format!("{service}: {problem}"));
-                return weights;
-            }
-        };
-        for endpoint in self.instances.get(service).into_iter().flatten() {
-            let is_healthy = endpoint.weight() > 0
-                && (!target.subset.only_passing || endpoint.status() == Status::Passing);
-            if !is_healthy || !filter.matches(endpoint, &self.config.domain.datacenter) {
-                continue;
-            }
-            match socket_address(endpoint, &self.key.port) {
-                Ok(address) => _ = weights.insert(address, endpoint.weight()),
-                Err(problem) => {
-                    self.output.warn(format!("{} gets no traffic: {problem}", endpoint.instance.service.id));
-                }
-            }
-        }
-        weights
     }
 
     fn routes(&mut self) -> Vec<Route> {
@@ -226,7 +184,9 @@ impl<'a> Builder<'a> {
         node: &'a str,
     ) -> Route {
         let (first, shares) = match &self.config.chain.nodes[node] {
-            ChainNode::Splitter { service, splits } => (&*splits[0].next, Some(self.shares(service, splits))),
+            ChainNode::Splitter { service, splits } => {
+                (&*splits[0].next, Some(self.shares(node, service, splits)))
+            }
             ChainNode::Resolver(_) | ChainNode::Router { .. } => (node, None),
         };
         let first = &self.destinations[first];
@@ -257,7 +217,14 @@ impl<'a> Builder<'a> {
 
     /// Shares of a splitter. The share of a subset without healthy instances goes to the others that have a
     /// share.
-    fn shares(&mut self, service: &str, splits: &[ChainSplit]) -> WeightedCluster {
+    fn shares(&mut self, node: &'a str, service: &str, splits: &'a [ChainSplit]) -> WeightedCluster {
+        let entry = self.config.entries.get(&ConfigKey::new(ConfigKind::ServiceSplitter, service));
+        let selection_of = |split: &ChainSplit| &self.destinations[&*split.next].selection;
+        let has_healthy = match self.calls.divide(entry.map(|row| &row.content), splits, selection_of) {
+            Division::Shares => true,
+            Division::Unnamed(group) => return self.unnamed_versions(node, service, &splits[0], group),
+            Division::Nobody(_) => false,
+        };
         let mut definitions =
             self.settings(ConfigKind::ServiceSplitter, service, settings::Splitter::of).splits;
         if definitions.len() != splits.len() {
@@ -269,8 +236,7 @@ impl<'a> Builder<'a> {
             }
             definitions = vec![Split::default(); splits.len()];
         }
-        let is_healthy = |split: &ChainSplit| !self.destinations[&*split.next].groups.is_empty();
-        let has_healthy = splits.iter().any(|split| split.weight > 0 && is_healthy(split));
+        let is_healthy = |split: &ChainSplit| !self.destinations[&*split.next].selection.groups.is_empty();
         let mut clusters = Vec::new();
         for (split, definition) in splits.iter().zip(definitions).filter(|(split, _)| split.weight > 0) {
             let name = self.destinations[&*split.next].cluster.clone();
@@ -291,20 +257,45 @@ impl<'a> Builder<'a> {
         WeightedCluster { clusters }
     }
 
+    /// Sends all calls of a splitter to the versions that it doesn't name, with the settings of one of its shares.
+    fn unnamed_versions(
+        &mut self,
+        node: &'a str,
+        service: &str,
+        share: &ChainSplit,
+        group: Group,
+    ) -> WeightedCluster {
+        let name = resource_name(service, UNNAMED_VERSIONS, &self.key.port);
+        self.output
+            .warn(format!("{service}: no version with a share is registered, so the others get the calls"));
+        let Destination { resolver, balancer, .. } = &self.destinations[&*share.next];
+        let selection = Selection { groups: vec![group], ..Selection::default() };
+        let destination =
+            Destination { cluster: name.clone(), resolver, balancer: balancer.clone(), selection };
+        self.destinations.insert(node, destination);
+        WeightedCluster { clusters: vec![ClusterWeight { name, weight: Some(1), ..Default::default() }] }
+    }
+
     /// Clusters and their endpoints. Envoy also gets those that no route uses now, so that a shift is one
     /// step.
-    fn into_clusters(mut self, used: &BTreeSet<Name>) -> Snapshot {
+    fn into_clusters(mut self, routes: &[Route], used: &BTreeSet<Name>) -> Snapshot {
+        let limits =
+            routes.iter().filter_map(|it| it.route.as_ref()).flat_map(|it| [it.timeout, it.idle_timeout]);
+        let has_timeout = { limits }.any(|limit| limit.is_some_and(|limit| limit != millis(0u64)));
         for destination in self.destinations.values() {
             let name = destination.cluster.as_str();
             let cluster = match self.key.client {
+                ClientKind::Envoy if has_timeout => {
+                    cluster::never_empty(self.mesh_cluster(destination), &self.key.settings)
+                }
                 ClientKind::Envoy => self.mesh_cluster(destination),
                 ClientKind::Grpc if used.contains(name) => cluster::for_grpc(name, &self.key.settings),
                 ClientKind::Grpc => continue,
             };
-            let addresses = |weights: &BTreeMap<SocketAddr, u16>| {
+            let addresses = |weights: &Group| {
                 weights.iter().map(|(at, weight)| (address(&at.ip(), at.port()), *weight)).collect()
             };
-            let mut groups: Vec<Vec<_>> = destination.groups.iter().map(addresses).collect();
+            let mut groups: Vec<Vec<_>> = destination.selection.groups.iter().map(addresses).collect();
             groups.resize(groups.len().max(1), Vec::new());
             let can_use_degraded = cluster::can_use_degraded(&destination.balancer.policy);
             let twin = self.passes_web_sockets().then(|| web_socket::cluster(&cluster));
@@ -313,14 +304,14 @@ impl<'a> Builder<'a> {
                 let endpoints =
                     Resource::new(name, &cluster::endpoints(name, groups.clone(), can_use_degraded));
                 self.output.add(Resource::new(name, &cluster));
-                self.output.add(Resource { is_empty: destination.groups.is_empty(), ..endpoints });
+                self.output.add(Resource { is_empty: destination.selection.groups.is_empty(), ..endpoints });
             }
         }
         self.output
     }
 
     fn mesh_cluster(&self, Destination { cluster, resolver, balancer, .. }: &Destination<'a>) -> Cluster {
-        let services = self.targets(resolver).map(|target| &target.target.to.service);
+        let services = self.calls.targets(resolver).map(|target| &target.target.to.service);
         let ids: BTreeSet<_> = services.map(|service| self.config.domain.id_of(service)).collect();
         Cluster {
             connect_timeout: Some(millis(resolver.connect_timeout.0)),
@@ -328,20 +319,4 @@ impl<'a> Builder<'a> {
             ..cluster::for_envoy(cluster, &self.key.settings, &self.config.chain.protocol, &balancer.policy)
         }
     }
-}
-
-/// Address for calls to a named port of an instance. A proxy takes those for all ports at its own one.
-fn socket_address(endpoint: &Endpoint, port_name: &str) -> Result<SocketAddr, &'static str> {
-    let own = endpoint.instance.service.port;
-    let details = &endpoint.instance.details;
-    let (unnamed, ports) =
-        details.proxy.as_ref().map_or((own, &details.ports), |proxy| (proxy.local_port, &proxy.local_ports));
-    let port = match port_name {
-        "" if unnamed != 0 => Some(unnamed),
-        "" => ports.iter().find(|port| port.is_default).map(|port| port.port),
-        name => ports.iter().find(|port| port.name.eq_ignore_ascii_case(name)).map(|port| port.port),
-    };
-    let port = port.ok_or("it doesn't have the port")?;
-    let ip = ip_of(endpoint.address()).ok_or("host names are not supported; register an IP address")?;
-    Ok((ip, if details.proxy.is_some() { own } else { port }).into())
 }

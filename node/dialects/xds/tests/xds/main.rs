@@ -14,6 +14,7 @@ mod permissions;
 mod random;
 mod scripts;
 mod server;
+mod splits;
 mod suspects;
 mod transport;
 mod waking;

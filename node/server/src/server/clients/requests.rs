@@ -22,7 +22,8 @@ use crate::{
 };
 
 /// Paths of the calls that a host agent makes on its own behalf, and that wait for nothing.
-pub(super) const HOST_CALLS: [&str; 4] = [path::REGISTER, path::LEASE, path::SERVERS, path::REPORT];
+pub(super) const HOST_CALLS: [&str; 5] =
+    [path::REGISTER, path::LEASE, path::SHUTDOWN, path::SERVERS, path::REPORT];
 /// Paths of its blocking queries. Anybody may ask them, so an address has only a few exempt ones.
 pub(super) const HOST_QUERIES: [&str; 2] = [path::STATE, path::CHECKS];
 

@@ -56,7 +56,7 @@ pub const SERIES: &[Row] = &[
     ),
     row(
         "spine_held_instances",
-        "Instances that turned critical together with many others and are held; 0: there is no mass failure",
+        "Instances that fell silent together with many others and are held; 0: there is no mass failure",
     ),
     row(
         "spine_credentials_expiring",

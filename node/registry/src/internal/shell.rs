@@ -1,7 +1,7 @@
-//! Command lines that a visitor copies into a shell. Their words may come from any client.
+//! Command lines that a person copies into a shell. Their words may come from any client.
 
 /// `spine COMMAND` with arguments and options. An option without a value is left out.
-pub(super) fn spine(command: &str, arguments: &[&str], options: &[(&str, &str)]) -> String {
+pub fn spine(command: &str, arguments: &[&str], options: &[(&str, &str)]) -> String {
     let given = options.iter().filter(|(_, value)| !value.is_empty());
     let options =
         given.map(|(name, value)| format!(" --{name}={}", quoted(value))).collect::<Vec<_>>().concat();
@@ -13,7 +13,7 @@ pub(super) fn spine(command: &str, arguments: &[&str], options: &[(&str, &str)])
 }
 
 /// Word that sh, bash, zsh and fish all take as it is.
-pub(super) fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@=+".contains(c);
     if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
         return word.to_owned();

@@ -1,0 +1,131 @@
+//! Proxies, lookups and the overview agree on who gets the calls of a split. Python's client has the same cases.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use spine_core::{Dialect, ServiceName};
+use spine_proto::{split::VersionShares, v1};
+use spine_registry::{Context, Read, reach::outages};
+use spine_xds::{Identity, ResourceType};
+
+use crate::{
+    client::{ClientSettings, FakeClient},
+    json::{find, texts},
+    server::{TestServer, sidecar_of},
+};
+
+const CASES: &str = include_str!("../../../../../tests/vectors/splits.json");
+
+fn versions(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().unwrap().iter().map(|version| version.as_str().unwrap())
+}
+
+fn shares(case: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    case["shares"].as_object().unwrap().iter()
+}
+
+fn meta(case: &Value) -> BTreeMap<String, String> {
+    let ends = case["ends_with_versions"].to_string();
+    [("spine-lookups".into(), "true".into()), ("spine-ends-with-versions".into(), ends)].into()
+}
+
+fn percents(weights: &BTreeMap<String, u64>) -> Value {
+    let total: u64 = weights.values().sum();
+    let with_calls = weights.iter().filter(|(_, weight)| **weight > 0);
+    Value::Object(
+        with_calls
+            .map(|(version, weight)| (version.clone(), json!((100 * weight + total / 2) / total)))
+            .collect(),
+    )
+}
+
+/// Server with an instance of `api` for each version of a case, and its split.
+fn server(case: &Value) -> TestServer {
+    let server = TestServer::new();
+    server.configure(&json!({"Kind": "proxy-defaults", "Config": {"protocol": "grpc"}})).unwrap();
+    server.register("web-9", &["api"]);
+    for version in versions(&case["healthy"]).chain(versions(&case["failing"])) {
+        server.register(&version.replace('v', "api-"), &[]);
+    }
+    for version in versions(&case["failing"]) {
+        server.http("PUT", &version.replace('v', "/v1/agent/check/fail/api-"), "").unwrap();
+    }
+    let subsets: Value = shares(case)
+        .map(|(version, _)| (version, json!({"Filter": format!("{version} in Service.Tags")})))
+        .collect();
+    server.configure(&json!({"Kind": "service-resolver", "Name": "api", "Subsets": subsets})).unwrap();
+    let splits: Value =
+        shares(case).map(|(version, percent)| json!({"ServiceSubset": version, "Weight": percent})).collect();
+    server
+        .configure(&json!({"Kind": "service-splitter", "Name": "api", "Splits": splits, "Meta": meta(case)}))
+        .unwrap();
+    server
+}
+
+/// Percent of the calls that each version gets, by a client's routes and endpoints.
+fn reached(client: &FakeClient) -> Value {
+    let (routes, endpoints) =
+        (client.resources(ResourceType::Routes), client.resources(ResourceType::Endpoints));
+    let route = *find(routes["api"], &["route"]).last().unwrap();
+    let only = [json!({"name": route["cluster"], "weight": 1})];
+    let mut weights = BTreeMap::new();
+    for cluster in route["weighted_clusters"]["clusters"].as_array().map_or(&only[..], Vec::as_slice) {
+        let members = cluster["name"].as_str().and_then(|name| endpoints.get(name));
+        for address in
+            members.into_iter().flat_map(|members| texts(members, &[&["socket_address", "address"]]))
+        {
+            weights.insert(address.replace("10.0.0.", "v"), cluster["weight"].as_u64().unwrap_or_default());
+        }
+    }
+    percents(&weights)
+}
+
+#[test]
+fn proxies_call_the_versions_of_each_case_and_the_overview_tells_if_there_is_none() {
+    for case in serde_json::from_str::<Vec<Value>>(CASES).unwrap() {
+        let server = server(&case);
+        for identity in [sidecar_of("web-9"), Identity::Proxyless("grpc".into())] {
+            let settings =
+                ClientSettings { targets: ["api".into()].into(), ..ClientSettings::new(identity, false) };
+            let mut client = FakeClient::connect(&server, settings);
+            client.catch_up(&server);
+            assert_eq!(reached(&client), case["proxy"], "{}", case["case"]);
+        }
+        let view = server.local.newest_view(&Context::new(Dialect::Native));
+        let outage = outages::of_service(&view, "dc1", &ServiceName::parse("api").unwrap());
+        assert_eq!(outage.is_some(), case["proxy"] == json!({}), "{}: {outage:?}", case["case"]);
+    }
+}
+
+#[test]
+fn lookups_call_the_versions_of_each_case() {
+    for case in serde_json::from_str::<Vec<Value>>(CASES).unwrap() {
+        let share = |(version, percent): (&String, &Value)| v1::SplitShare {
+            subset: version.clone(),
+            percent: percent.as_f64().unwrap(),
+            ..Default::default()
+        };
+        let split = v1::ServiceSplit {
+            shares: shares(&case).map(share).collect(),
+            meta: meta(&case),
+            ..Default::default()
+        };
+        let target =
+            |version: &str| v1::ResolvedTarget { version: version.into(), weight: 1, ..Default::default() };
+        let healthy = versions(&case["healthy"]).map(|version| (target(version), &[] as &[&str])).collect();
+        let called = VersionShares::of(&split).apply_beside(healthy, versions(&case["failing"]));
+        let weights = called.into_iter().map(|target| (target.version, target.weight.into())).collect();
+        assert_eq!(percents(&weights), case["client"], "{}", case["case"]);
+    }
+}
+
+#[test]
+fn an_overview_counts_the_services_that_are_too_large_to_examine() {
+    let case = &serde_json::from_str::<Vec<Value>>(CASES).unwrap()[3];
+    let view = server(case).local.newest_view(&Context::new(Dialect::Native));
+    let list = view.ask(&spine_core::ServiceSummaries).unwrap().value;
+    let examined = outages::all(&view, "dc1", &list, spine_registry::limits::OUTAGE_INSTANCES_MAX);
+    assert_eq!((examined.found.len(), examined.unexamined), (1, 0));
+    let beyond = outages::all(&view, "dc1", &list, 2);
+    assert_eq!((beyond.found.len(), beyond.unexamined), (0, 1));
+}
