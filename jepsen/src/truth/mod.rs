@@ -8,7 +8,7 @@
 //!  h4 h5 h6   agents and instances of the other zone
 //! ```
 //!
-//! A seed draws the [`week`]. A [`trial`] plays it on a new [`fleet`] with its [`instances`], while the [`callers`] fill
+//! A seed draws the [`week`]. A [`trial`] plays it on a new `fleet` with its `instances`, while the `callers` fill
 //! its [`record`]. The checker is [`crate::checker::truth`].
 
 mod callers;
