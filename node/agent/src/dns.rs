@@ -178,6 +178,7 @@ impl DnsRelay {
 
     fn is_of_cluster(&self, question: &[u8]) -> bool {
         self.domains.iter().any(|domain| message::is_in_domain(question, domain))
+            || self.local.is_in_domain(question)
     }
 
     /// Answers a question from the copy, if that gives what a server would.
@@ -192,7 +193,7 @@ impl DnsRelay {
             return None;
         }
         // The servers pass other names on to their own recursors, which may be silent too.
-        let is_own = self.is_of_cluster(question) || self.local.is_in_domain(question);
+        let is_own = self.is_of_cluster(question);
         let Ok(_permit) = (!is_own).then(|| self.recursions.try_acquire()).transpose() else {
             return Some(message::failure(question));
         };

@@ -18,7 +18,7 @@ use spine_model::{
 use self::entries::{Share, subset};
 use super::{
     Connection, Printing, Streams, config::EditedEntry, connect::status::await_acknowledged, exit::Failure,
-    print, rollout,
+    outages, print, rollout,
 };
 
 /// Differences up to which the name of another service is suggested.
@@ -71,6 +71,7 @@ impl Split {
         };
         if changed_at.is_some() {
             self.remove_unused_subsets(mesh).await?;
+            outages::warn(&client, streams, |service| service.eq_ignore_ascii_case(&self.service)).await;
         }
         let splitter = EditedEntry::<Splitter>::read(mesh, &self.service).await?;
         print::rows(streams, self.printing.output, &entries::shares(&splitter.content))?;

@@ -184,7 +184,10 @@ impl<'a> CopyRead<'a> {
 impl Host {
     /// Brings the kept response to a lookup up to the service's last list, whichever form of lookup has brought that.
     pub(crate) fn renew_from_last_list(&self, question: &Question, bodies: &Bodies) -> Option<()> {
-        let request = CopyRequest::of_any_age(&question.content)?;
+        // The order of the rows and a proxy's merged settings matter less than which instances there are.
+        let selects = |part: &&str| !matches!(part.split('=').next(), Some("near" | "merge-central-config"));
+        let query: Vec<_> = question.content.split(['?', '&']).skip(1).filter(selects).collect();
+        let request = CopyRequest::of_any_age(&format!("{}?{}", question.path(), query.join("&")))?;
         let LastList { endpoints, facts, age, .. } =
             self.last_list(&ListId::new(&request.service, question.credential.clone()))?;
         let ListFacts { index, is_restricted, credential_expires, datacenter, allows_by_default } = facts;

@@ -658,7 +658,12 @@ async fn without_a_server_all_forms_of_a_lookup_have_the_newest_list() {
     let is_repeated =
         |response: &Response| response.header("x-cache") == Some("HIT") && !is_from_copy(response);
     wait::until(PATIENCE, async || Some(get(pair.local(), STALE).await).filter(is_repeated)).await.unwrap();
-    for path in [CACHED, "/v1/health/service/web?passing=true&stale", "/v1/health/service/web"] {
+    for path in [
+        CACHED,
+        "/v1/health/service/web?passing=true&stale",
+        "/v1/health/service/web",
+        "/v1/health/service/web?near=_agent",
+    ] {
         assert_eq!(port(&get(pair.local(), path).await), 2, "{path}");
     }
     assert_eq!(get(pair.local(), "/v1/catalog/service/web").await.json()[0]["ServicePort"], 2);

@@ -15,6 +15,7 @@ use spine_registry::internal::maintenance;
 use crate::{
     Connection, Format, Printing, Streams,
     exit::Failure,
+    outages,
     print::{self, Row},
     service::note_if_deferred,
 };
@@ -88,8 +89,10 @@ impl Maint {
                 return Ok(print::data(streams, format, &found)?);
             }
             Command::Write { subject, reason } => {
+                let down = outages::read(&client).await.unwrap_or_default();
                 let set = subject.set(&client, Some(&reason)).await?;
                 note_if_deferred(streams, set.index)?;
+                outages::warn(&client, streams, |service| down.iter().all(|it| it.service != service)).await;
                 (Maintenance { node: set.node, instance: subject.id(), reason }, "is in maintenance")
             }
             Command::Delete(subject) => {
