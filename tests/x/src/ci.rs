@@ -118,10 +118,8 @@ fn harness(workspace: &Workspace, selection: &Selection) -> Plan {
                 run(jepsen::on_hosts(workspace, 4), &["node/agent/src"]),
             ]),
         ]),
-        Parallel(vec![
-            run(jepsen::on_holders(workspace), &["client/src", "client/python/src", "node/cli/src/lock"]),
-            run(jepsen::on_truth(workspace), &["node/core/src", "node/agent/src", "node/registry/src"]),
-        ]),
+        run(jepsen::on_holders(workspace), &["client/src", "client/python/src", "node/cli/src/lock"]),
+        run(jepsen::on_truth(workspace), &["node/core/src", "node/agent/src", "node/registry/src"]),
         run(jepsen::on_tasks(workspace), &["node/server/src/identity", "node/server/src/setup"]),
     ])
 }
