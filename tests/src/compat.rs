@@ -21,10 +21,8 @@ pub fn client_folder(client: &str) -> PathBuf {
 pub fn python_environment(name: &str, requirements: &Path) -> PathBuf {
     installed(name, &[requirements], &version_of("python3"), |directory| {
         must(Command::new("python3").args(["-m", "venv"]).arg(directory));
-        // Python compiles the few files that it uses. Ansible has thousands.
-        must(
-            pip(directory).args(["install", "--no-deps", "--no-compile", "--requirement"]).arg(requirements),
-        );
+        // pip compiles all files. With `PYTHONDONTWRITEBYTECODE`, each start of a program would do that anew.
+        must(pip(directory).args(["install", "--no-deps", "--requirement"]).arg(requirements));
     })
 }
 
