@@ -278,13 +278,14 @@ impl State {
         // A request that the session check rejects isn't recorded and doesn't extend the session.
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
-        let served = self.served_services();
+        let serving_rule = self.serving_rule();
         let result = first_time.and_then(|()| self.dispatch(&mut w, request, needs.as_deref()));
         if result.is_ok() {
             self.record_lease_users(request, &w.events);
         }
         self.follow_locks(&mut w, request);
-        self.follow_served_services(&mut w, served);
+        self.recount_lost_hosts(&w.events);
+        self.follow_serving_rule(&mut w, serving_rule);
         self.replace_copies(&mut w);
         self.follow_members(&w.events);
         self.follow_hosts(&w.events);
@@ -321,11 +322,7 @@ impl State {
         })?;
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
-        if command.grows(self.feature_level) {
-            let room =
-                if command.is_registration() { self.check_registration_quota() } else { self.check_quota() };
-            room.or_else(|full| self.is_exempt_from_quota(command).then_some(()).ok_or(full))?;
-        }
+        self.check_room(command)?;
         self.execute(w, author, command)
     }
 

@@ -57,6 +57,9 @@ pub(crate) struct CheckFailures {
     pub(crate) lost: Table<InstanceKey, Time>,
     lost_by_time: Tree<(Time, InstanceKey), ()>,
     lost_by_host: Counts<NodeName>,
+    /// Number of all instances on each host that has some in `lost`, and the sum of these.
+    registered_by_host: Tree<NodeName, usize>,
+    registered_on_lost_hosts: usize,
     by_time: Tree<(Time, CheckKey), ()>,
     /// Failed checks of each instance. The least id, which no check has, stands for the loss of its host.
     by_instance: Tree<(InstanceKey, CheckId), ()>,
@@ -105,7 +108,24 @@ impl CheckFailures {
             self.lost_by_time.remove(&(at, instance.clone()));
             self.lost_by_host.set(&instance.node, self.lost_by_host.get(&instance.node) - 1);
             self.remove_reason(instance, CheckId::least());
+            if self.lost_by_host.get(&instance.node) == 0 {
+                self.set_registered(&instance.node, 0);
+            }
         }
+    }
+
+    /// Records the number of all instances on a host, if some were lost with it.
+    pub(crate) fn set_registered(&mut self, node: &NodeName, count: usize) {
+        self.registered_on_lost_hosts -= self.registered_by_host.remove(node).unwrap_or(0);
+        if self.lost_by_host.get(node) > 0 {
+            self.registered_by_host.insert(node.clone(), count);
+            self.registered_on_lost_hosts += count;
+        }
+    }
+
+    /// Number of the instances on lost hosts that don't count as lost, mostly because they had failed before.
+    pub(crate) fn others_on_lost_hosts(&self) -> usize {
+        self.registered_on_lost_hosts.saturating_sub(self.lost.len())
     }
 
     /// Instances that were lost with a host.
@@ -199,6 +219,10 @@ impl CheckFailures {
             if let Some(service) = self.services.get(instance).filter(|service| *service != removed) {
                 others.set_service(instance.clone(), service.clone());
                 others.add_lost(instance.clone(), *at);
+                others.set_registered(
+                    &instance.node,
+                    self.registered_by_host.get(&instance.node).map_or(0, |n| *n),
+                );
             }
         }
         others

@@ -110,7 +110,8 @@ impl State {
             self.deadlines.set(DeadlineKey::Critical(key.clone()), at);
             return;
         }
-        let must_stay = |key: InstanceKey| self.is_held_with_host(&key) || self.has_unheard_drain(&key);
+        let must_stay =
+            |key: InstanceKey| self.is_held_with_host(&key) || self.has_drain_unknown_to_agent(&key);
         if let Some(after) = check.definition.deregister_after
             && (self.is_suspect(key) || check.instance_key().is_some_and(must_stay))
         {

@@ -63,9 +63,9 @@ enum HoldScope {
     Service(ServiceName),
 }
 
-/// Services that get their suspects.
+/// Rule for the services that get their suspects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ServedServices {
+pub(super) enum ServingRule {
     WithoutHealthyInstance,
     WithLessThanHalfLeft,
 }
@@ -291,21 +291,24 @@ impl State {
         some.saturating_sub(self.check_failures.instances() - some)
     }
 
-    /// Services that the present hold serves. `None` without a hold.
-    pub(super) fn served_services(&self) -> Option<ServedServices> {
+    /// Rule of the present hold. `None` without a hold.
+    pub(super) fn serving_rule(&self) -> Option<ServingRule> {
         self.settings.held_since?;
-        let is_general = self.settings.held_service.is_none() && self.failed_part().is_nearly_all();
+        // Instances that died before their host fell silent, as after a deployment, say nothing about this fault.
+        let FailedPart { failed, all } = self.failed_part();
+        let part = FailedPart { failed, all: all.saturating_sub(self.check_failures.others_on_lost_hosts()) };
+        let is_general = self.settings.held_service.is_none() && part.is_nearly_all();
         Some(if is_general || !self.has(Feature::OnlySilenceIsHeld) {
-            ServedServices::WithLessThanHalfLeft
+            ServingRule::WithLessThanHalfLeft
         } else {
-            ServedServices::WithoutHealthyInstance
+            ServingRule::WithoutHealthyInstance
         })
     }
 
     /// Wakes the watchers of the held services, if a request has changed which of them the hold serves. Any
     /// registration can do that, because it changes the number of all instances.
-    pub(super) fn follow_served_services(&self, w: &mut Writer, before: Option<ServedServices>) {
-        if before.zip(self.served_services()).is_some_and(|(before, after)| before != after) {
+    pub(super) fn follow_serving_rule(&self, w: &mut Writer, before: Option<ServingRule>) {
+        if before.zip(self.serving_rule()).is_some_and(|(before, after)| before != after) {
             for service in self.held_services() {
                 w.emit(Change::Hold(service, true));
             }
@@ -364,13 +367,13 @@ impl State {
     }
 
     fn hold_suspects(&self, mut endpoints: Vec<Endpoint>, through_aliases: bool) -> Vec<Endpoint> {
-        let Some(served) = self.served_services() else {
+        let Some(rule) = self.serving_rule() else {
             return endpoints;
         };
         let left = endpoints.iter().filter(|endpoint| endpoint.status() != Status::Critical).count();
-        let is_served = match served {
-            ServedServices::WithoutHealthyInstance => left == 0,
-            ServedServices::WithLessThanHalfLeft => left * 2 < endpoints.len(),
+        let is_served = match rule {
+            ServingRule::WithoutHealthyInstance => left == 0,
+            ServingRule::WithLessThanHalfLeft => left * 2 < endpoints.len(),
         };
         if is_served {
             let passed_on = self.tags_passed_on(&endpoints);

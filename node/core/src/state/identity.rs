@@ -39,9 +39,7 @@ impl State {
         let command = Command::Identity(Box::new(change.clone()));
         command.check()?;
         self.admits(&command)?;
-        if command.grows(self.feature_level) && !self.is_exempt_from_quota(&command) {
-            self.check_quota()?;
-        }
+        self.check_room(&command)?;
         Draft::new(self, self.index.next()).execute(change)
     }
 

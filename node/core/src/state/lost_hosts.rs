@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::State;
 use crate::{
     command::{Assignment, CheckKind, CheckUpdate, Status, UpdateSource},
+    event::{Change, Event},
     feature::Feature,
     health::{Check, TTL_EXPIRED},
     id::{InstanceKey, NodeName},
@@ -44,7 +45,7 @@ impl State {
             let healthy =
                 instances.filter(|row| self.health.of(node, Some(&row.service.id)).all(was_healthy));
             for row in healthy.cloned().collect::<Vec<_>>() {
-                self.check_failures.add_lost(row.key(), w.time);
+                self.add_lost_instance(row.key(), w.time);
                 self.count_failure_for(row.key(), &row.service.name);
             }
         }
@@ -52,6 +53,24 @@ impl State {
             self.narrow_hold(w);
         }
         self.widen_hold(w);
+    }
+
+    pub(super) fn add_lost_instance(&mut self, instance: InstanceKey, at: Time) {
+        let node = instance.node.clone();
+        self.check_failures.add_lost(instance, at);
+        self.check_failures.set_registered(&node, self.catalog.count_on_node(&node));
+    }
+
+    /// Counts the instances of the lost hosts again on which a request has added or removed some.
+    pub(super) fn recount_lost_hosts(&mut self, events: &[Event]) {
+        if self.check_failures.lost.is_empty() {
+            return;
+        }
+        for event in events {
+            if let Change::Instance(InstanceKey { node, .. }, _) = &event.change {
+                self.check_failures.set_registered(node, self.catalog.count_on_node(node));
+            }
+        }
     }
 
     /// Stops counting the failures that agents have seen, unless they are held already. Only levels 8 and 9 need
@@ -101,7 +120,7 @@ impl State {
 
     /// True if a maintenance of an instance began after its agent fell silent. If the instance were removed, the agent
     /// would register it again without that.
-    pub(super) fn has_unheard_drain(&self, InstanceKey { node, id }: &InstanceKey) -> bool {
+    pub(super) fn has_drain_unknown_to_agent(&self, InstanceKey { node, id }: &InstanceKey) -> bool {
         let mut drains = self.health.of(node, Some(id)).filter(|check| check.definition.id.is_maintenance());
         self.has(Feature::UnheardDrainsLast)
             && drains.any(|drain| drain.critical_since.is_some_and(|at| self.is_after_last_renewal(node, at)))

@@ -195,7 +195,7 @@ tables! { state:
         |(node, id), index| state.host_tombstones.load(node, id, index);
     InstanceOrigins = 49, Some(35), None, state.origins;
     LostInstances = 50, Some(36), None, state.check_failures.lost,
-        |instance, at| state.check_failures.add_lost(instance, at);
+        |instance, at| state.add_lost_instance(instance, at);
     Identities = 51, Some(37), Some("identities"), state.governance.identities.rows,
         |key, row| state.load_identity(key, row);
     Invitations = 52, Some(38), Some("invitations"), state.governance.identities.invitations;

@@ -37,6 +37,16 @@ impl Command {
 }
 
 impl State {
+    /// Checks that the quota has room for a command.
+    pub(super) fn check_room(&self, command: &Command) -> Result<(), Rejection> {
+        if !command.grows(self.feature_level) {
+            return Ok(());
+        }
+        let room =
+            if command.is_registration() { self.check_registration_quota() } else { self.check_quota() };
+        room.or_else(|full| self.is_exempt_from_quota(command).then_some(()).ok_or(full))
+    }
+
     /// Checks that the quota has room for a registration. From level 10 on, that includes a reserve.
     pub(super) fn check_registration_quota(&self) -> Result<(), Rejection> {
         let reserve = (self.quota() / 8).min(limits::REGISTRATION_RESERVE_BYTES_MAX);

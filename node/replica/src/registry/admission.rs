@@ -208,7 +208,7 @@ impl Admission {
         Some(Fullness {
             refusal: Rejection::MemoryFull { used, limit },
             upkeep_room: (ceiling + grown).saturating_sub(used),
-            // The second bound holds across elections, after which the growth counts anew.
+            // An election resets `grown`, so the total is bounded too.
             admits_registrations: grown < limits::CATALOG_GROWTH_BYTES_MAX
                 && used < full_at + limits::UPKEEP_BYTES_MAX + limits::CATALOG_GROWTH_BYTES_MAX,
         })
