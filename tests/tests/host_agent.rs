@@ -5,12 +5,13 @@
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::Path, process::Command, time::Duration};
 
+use rustix::mount::{MountFlags, mount};
 use serde_json::Value;
 use spine_testbed::process::Process;
 use spine_tests::{
     cargo,
     cluster::Cluster,
-    http,
+    http, namespace,
     spine_process::{self, free_address},
     wait,
 };
@@ -157,6 +158,40 @@ fn both_tutorials_run_through_an_agent() {
         .env("SPINE_BIN", &program)
         .env("SPINE_BEHIND_AGENT", spine_process::binary());
     assert!(tutorials.status().expect("cargo starts").success());
+}
+
+#[test]
+fn a_deregistration_survives_a_full_disk() {
+    namespace::sealed("a_deregistration_survives_a_full_disk", || {
+        let place = tempfile::tempdir().expect("there is a directory for temporary files");
+        let disk = place.path().join("web7");
+        fs::create_dir(&disk).expect("the directory can be written");
+        mount("tmpfs", &disk, "tmpfs", MountFlags::empty(), c"size=1m,mode=700")
+            .expect("root may mount inside its own namespace");
+        let cluster = Cluster::alone(place.path());
+        let server = format!("http://{}", cluster.http(0));
+        let mut agent = AgentProcess::start(place.path(), "web7", &cluster.http(0).to_string());
+        let register = |agent: &AgentProcess, id: &str, count| {
+            agent.register(&format!(
+                r#"{{"ID":"{id}","Name":"web","Check":{{"TTL":"1h","Status":"passing"}}}}"#
+            ));
+            wait::until_true("the instance is listed", SOON, || passing(&server) == Some(count));
+        };
+        register(&agent, "kept", 1);
+        register(&agent, "removed", 2);
+
+        fs::write(disk.join("filling"), vec![0; 1 << 20]).expect_err("it doesn't fit");
+        let removal = http::put(&agent.url("/v1/agent/service/deregister/removed"), "");
+        assert_eq!(removal.map(|response| response.status().as_u16()), Some(200));
+        agent.process.kill().expect("it runs");
+        fs::remove_file(disk.join("filling")).expect("it was begun");
+        agent.start_again();
+
+        // The agent would register a stored instance again before it passes a new one on.
+        register(&agent, "new", 2);
+        let services = http::get_json(&agent.url("/v1/agent/services")).expect("the agent answers");
+        assert_eq!(Vec::from_iter(services.as_object().expect("services by id").keys()), ["kept", "new"]);
+    });
 }
 
 #[test]

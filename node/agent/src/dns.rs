@@ -197,7 +197,7 @@ impl DnsRelay {
         let Ok(_permit) = (!is_own).then(|| self.recursions.try_acquire()).transpose() else {
             return Some(message::failure(question));
         };
-        let Some(recursors) = self.recursors_for(question) else {
+        let Some(recursors) = self.recursors.as_ref().filter(|_| !is_own) else {
             return Some(self.of_cluster(transport, question).await);
         };
         // The catalog knows the names of its own addresses.

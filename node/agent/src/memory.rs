@@ -125,6 +125,10 @@ impl Memory {
         }
     }
 
+    pub(super) fn has_answer(&self, question: &Question) -> bool {
+        self.kept.lock().http.has(question)
+    }
+
     /// Forgets the response to one question, because a list has taken its place.
     pub(super) fn forget_answer(&self, question: &Question) {
         let mut kept = self.kept.lock();

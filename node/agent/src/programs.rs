@@ -140,14 +140,15 @@ impl Host {
             return Err(OwnRefusal::HostRefused(reason).into());
         }
         if let HostWrite::Service { service, replaces_checks, .. } = &write
-            && let Some(held) =
-                stored.offers.checks_of(&service.service.id).find(|it| it.content.is_maintenance())
-            // One from a server may just have been ended there. It is sent only where it would otherwise be lost.
-            && (held.source.origin != Origin::Adopted
-                || !catalog.instances.contains_key(&service.service.id)
-                || *replaces_checks && catalog.checks.contains_key(&held.content.definition.id))
+            && let id = &service.service.id
+            && let Some(held) = stored.offers.checks_of(id).find(|it| it.content.is_maintenance())
         {
-            request.target = held.content.added_to(&request.target);
+            let would_be_lost = !catalog.instances.contains_key(id)
+                || *replaces_checks && catalog.checks.contains_key(&held.content.definition.id);
+            // A maintenance that began at a server may just have been ended there.
+            if held.source.origin != Origin::Adopted || would_be_lost {
+                request.target = held.content.added_to(&request.target);
+            }
         }
         // If two servers execute it and the order gets mixed up, a round mends that.
         request.is_repeatable = may_defer;

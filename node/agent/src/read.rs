@@ -224,7 +224,8 @@ impl Read {
     pub(super) fn answered_within(&self) -> Duration {
         let has = |wanted| self.target.split(['?', '&']).skip(1).any(|part| name(part) == wanted);
         // For a link's copy, the server waits until the other cluster has confirmed it.
-        let confirmation = if has("consistent") && has("dc") { DOWN_AFTER } else { Duration::ZERO };
+        let may_be_of_link = self.question.is_discovery() && has("dc");
+        let confirmation = if may_be_of_link && has("consistent") { DOWN_AFTER } else { Duration::ZERO };
         ANSWER_TIME + confirmation + self.wait.map_or(Duration::ZERO, |wait| wait + wait / 16)
     }
 }
@@ -316,6 +317,8 @@ mod tests {
     #[test]
     fn a_response_is_awaited_longer_than_a_server_waits() {
         assert_eq!(read("/v1/kv/a").answered_within(), ANSWER_TIME);
+        assert_eq!(read("/v1/kv/a?consistent&dc=dc1").answered_within(), ANSWER_TIME);
+        assert!(read("/v1/catalog/services?consistent&dc=west").answered_within() > ANSWER_TIME);
         let minute = Duration::from_mins(1);
         let wait = read("/v1/kv/a?index=1&wait=1m").answered_within();
         assert!(wait > minute + minute / 16 && wait < 2 * minute);

@@ -19,7 +19,7 @@ use crate::{kept::Age, tokens::TokenHash};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ListId {
     /// In lower case.
-    service: ServiceName,
+    pub(crate) service: ServiceName,
     pub(crate) credential: TokenHash,
     /// Tag by which the servers have selected, if the list is what their credential for DNS shows.
     dns_tag: Option<String>,
@@ -69,6 +69,11 @@ impl ListId {
         Self { dns_tag, ..Self::new(&key.service, TokenHash::of(token)) }
     }
 
+    /// True if it is a list of this service that no tag has selected. The name is in lower case.
+    pub(crate) fn is_all_of(&self, service: &ServiceName) -> bool {
+        self.service == *service && self.dns_tag.as_ref().is_none_or(String::is_empty)
+    }
+
     /// List of the whole service, if the servers have selected this one by a tag.
     pub(crate) fn without_tag(&self) -> Option<Self> {
         self.dns_tag.as_ref().filter(|tag| !tag.is_empty())?;
@@ -77,9 +82,9 @@ impl ListId {
 }
 
 impl LastList {
-    /// Takes the removals and the health from a list of the whole service, if that is newer. Its rows have no tags, so
-    /// it can add none.
-    pub(crate) fn follow(&mut self, whole: &Self, now: Instant) {
+    /// Takes the removals and the health from a list of the whole service, if that is newer. It adds no instance: that
+    /// list may lack the tags, or be another credential's.
+    pub(crate) fn update_from(&mut self, whole: &Self, now: Instant) {
         if whole.age.at(now) < self.age.at(now) {
             let own: BTreeSet<_> = self.endpoints.iter().map(|row| row.instance.key()).collect();
             let rows = whole.endpoints.iter().filter(|row| own.contains(&row.instance.key()));

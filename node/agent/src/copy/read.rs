@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use parking_lot::Mutex;
 use spine_consul::{
     host::{RIGHTS, Statement},
-    instances::{CopyFacts, CopyRequest},
+    instances::{CopyFacts, CopyRequest, CostlyFilter},
 };
 use spine_core::{Endpoint, Index, WallTime};
 use tokio::time::{Instant, timeout_at};
@@ -183,20 +183,22 @@ impl<'a> CopyRead<'a> {
 
 impl Host {
     /// Brings the kept response to a lookup up to the service's last list, whichever form of lookup has brought that.
-    pub(crate) fn renew_from_last_list(&self, question: &Question, bodies: &Bodies) -> Option<()> {
-        // The order of the rows and a proxy's merged settings matter less than which instances there are.
-        let selects = |part: &&str| !matches!(part.split('=').next(), Some("near" | "merge-central-config"));
-        let query: Vec<_> = question.content.split(['?', '&']).skip(1).filter(selects).collect();
-        let request = CopyRequest::of_any_age(&format!("{}?{}", question.path(), query.join("&")))?;
-        let LastList { endpoints, facts, age, .. } =
-            self.last_list(&ListId::new(&request.service, question.credential.clone()))?;
+    pub(crate) fn renew_from_last_list(&self, question: &Question, bodies: &Bodies) {
+        // Only a filter that a server has accepted from this client is worth the agent's time.
+        let costly =
+            if self.memory.has_answer(question) { CostlyFilter::Evaluated } else { CostlyFilter::Refused };
+        let Some(request) = CopyRequest::of_any_age(&question.content, costly) else { return };
+        let id = ListId::new(&request.service, question.credential.clone());
+        let Some(LastList { endpoints, facts, age, .. }) = self.last_list(&id) else { return };
         let ListFacts { index, is_restricted, credential_expires, datacenter, allows_by_default } = facts;
         let shown =
             CopyFacts { index: Index(index), last_contact: Duration::ZERO, is_restricted, allows_by_default };
         let make = || {
             response(&request, shown, credential_expires, bodies.encode(&request, &endpoints, &datacenter)?)
         };
-        request.is_for(&datacenter).then(|| self.memory.keep_if_newer(question, index, age, make))
+        if request.is_for(&datacenter) {
+            self.memory.keep_if_newer(question, index, age, make);
+        }
     }
 }
 

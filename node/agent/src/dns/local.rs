@@ -111,8 +111,11 @@ impl LocalDns {
         let ListQuestion { question, key, selected_by } = profile.read(host, transport, message)?;
         let id = ListId::of(&key);
         let mut list = host.last_list(&id)?;
-        if let Some(whole) = id.without_tag().and_then(|whole| host.last_list(&whole)) {
-            list.follow(&whole, Instant::now());
+        let now = Instant::now();
+        let untagged = id.without_tag().and_then(|whole| host.last_list(&whole));
+        let whole = host.servers.copies.table().newest_whole(&id.service, now);
+        if let Some(newest) = untagged.into_iter().chain(whole).min_by_key(|it| it.age.at(now)) {
+            list.update_from(&newest, now);
         }
         let endpoints =
             corrected_list(&list.endpoints, selected_by.as_deref(), &host.name, &host.store.get().offers);

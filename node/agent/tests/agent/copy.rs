@@ -645,9 +645,12 @@ async fn an_option_turns_the_copy_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_server_all_forms_of_a_lookup_have_the_newest_list() {
     const CACHED: &str = "/v1/health/service/web?passing&cached";
+    const MATCHED: &str = "/v1/health/service/web?filter=Service.Service+matches+%22^w%22";
     let pair = Pair::start(&[]).await;
     pair.set_port(1).await;
-    assert_eq!(port(&get(pair.local(), CACHED).await), 1);
+    for path in [CACHED, MATCHED] {
+        assert_eq!(port(&get(pair.local(), path).await), 1);
+    }
     pair.resolve("SRV web.service.consul").await;
     pair.set_port(2).await;
     pair.resolve_copied("A web.service.consul").await;
@@ -660,6 +663,7 @@ async fn without_a_server_all_forms_of_a_lookup_have_the_newest_list() {
     wait::until(PATIENCE, async || Some(get(pair.local(), STALE).await).filter(is_repeated)).await.unwrap();
     for path in [
         CACHED,
+        MATCHED,
         "/v1/health/service/web?passing=true&stale",
         "/v1/health/service/web",
         "/v1/health/service/web?near=_agent",

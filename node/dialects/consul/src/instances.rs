@@ -130,6 +130,15 @@ pub struct CopyRequest {
     selection: Selection,
 }
 
+/// Treatment of a filter that is long, or has regular expressions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CostlyFilter {
+    /// A server must answer.
+    Refused,
+    /// It is compiled and evaluated on this thread, within the bounds of a server.
+    Evaluated,
+}
+
 /// Facts about a copy that the headers of a response show.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyFacts {
@@ -160,27 +169,39 @@ impl CopyRequest {
     /// another one, demands the newest state or a bound on the age, is invalid, or has a costly filter.
     pub fn of(target: &str, headers: &HeaderMap) -> Option<Self> {
         let (path, query) = target.split_once('?')?;
-        let (form, service) = parse_path(path)?;
-        let mut params = Params::parse(query);
-        let wait = params.wait().ok()?;
+        let params = Params::parse(query);
         let is_cached = params.has("cached");
-        if !(wait.is_some() || is_cached || params.has("stale"))
-            || is_cached && headers.contains_key(header::CACHE_CONTROL)
-            || params.iter().any(|(name, _)| !OF_COPIES.contains(&name))
-        {
+        let may_lag = params.wait().ok()?.is_some() || is_cached || params.has("stale");
+        let has_age_limit = is_cached && headers.contains_key(header::CACHE_CONTROL);
+        (may_lag && !has_age_limit).then(|| Self::read(path, params, CostlyFilter::Refused))?
+    }
+
+    /// Reads a path and query for the time when no server answers, so that the age of the list doesn't matter.
+    pub fn of_any_age(target: &str, costly: CostlyFilter) -> Option<Self> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let mut params = Params::parse(query);
+        // The order of the rows and a proxy's merged settings matter less than which instances there are.
+        params.ignore("near");
+        params.ignore("merge-central-config");
+        Self::read(path, params, costly)
+    }
+
+    fn read(path: &str, mut params: Params, costly: CostlyFilter) -> Option<Self> {
+        let (form, service) = parse_path(path)?;
+        let wait = params.wait().ok()?;
+        if params.iter().any(|(name, _)| !OF_COPIES.contains(&name)) {
             return None;
         }
         if let Some(text) = params.text("filter") {
-            params.filter = Some(Arc::new(ScannedFilter::new(text).cached().ok()?));
+            params.filter = Some(Arc::new(match (ScannedFilter::new(text).cached(), costly) {
+                (Ok(filter), _) => filter,
+                (Err(scanned), CostlyFilter::Evaluated) => scanned.compile(),
+                (Err(_), CostlyFilter::Refused) => return None,
+            }));
         }
-        let selection = Selection::of(form, &params).ok().filter(|_| !params.has_costly_filter())?;
+        let is_affordable = costly == CostlyFilter::Evaluated || !params.has_costly_filter();
+        let selection = Selection::of(form, &params).ok().filter(|_| is_affordable)?;
         Some(Self { service, wait, params, selection })
-    }
-
-    /// Reads a path with only those parameters that decide the content, for the time when no server answers.
-    pub fn of_any_age(target: &str) -> Option<Self> {
-        let separator = if target.contains('?') { '&' } else { '?' };
-        Self::of(&format!("{target}{separator}stale"), &HeaderMap::new())
     }
 
     /// False if a server of this datacenter would refuse the request.

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use spine_core::ServiceName;
 use tokio::time::Instant;
 
 use super::Table;
@@ -18,6 +19,18 @@ impl Table {
         let followed =
             entries.filter_map(|entry| entry.last(&self.datacenter)).max_by_key(|list| list.facts.index);
         followed.or_else(|| self.unfollowed.get(id).cloned())
+    }
+
+    /// Newest list that has all instances of a service, whichever credential has read it.
+    pub(crate) fn newest_whole(&self, service: &ServiceName, now: Instant) -> Option<LastList> {
+        let entries = self.entries.values().filter(|entry| entry.list_id.is_all_of(service));
+        let followed = entries.filter_map(|entry| entry.last(&self.datacenter));
+        let unfollowed =
+            self.unfollowed.iter().filter(|(id, _)| id.is_all_of(service)).map(|(_, list)| list.clone());
+        followed
+            .chain(unfollowed)
+            .filter(|list| !list.facts.is_restricted)
+            .min_by_key(|list| list.age.at(now))
     }
 
     pub(crate) fn keep_last(&mut self, id: ListId, list: LastList) {
@@ -48,7 +61,7 @@ impl Table {
                 return;
             }
             entry.confirmed = None;
-        } else if is_found {
+        } else if is_found || self.unfollowed.peek(&ListId::of(key)).is_some() {
             // It counts like a second lookup, so no watch loses its list for it.
             self.subscribe_unless_full(key, now);
         }
