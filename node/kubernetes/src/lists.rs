@@ -128,10 +128,7 @@ impl<T: Object> Follower<'_, T> {
             if !matches!(result, Err(Error::Overloaded(..))) {
                 position = None;
             }
-            pause = match result {
-                Err(Error::Overloaded(_, asked)) => asked.unwrap_or(2 * pause).clamp(PAUSE, PAUSE_MAX),
-                Ok(()) | Err(_) => PAUSE,
-            };
+            pause = pause_after(&result, pause);
             if let Some(error) = result.err().filter(|_| !is_routine) {
                 self.lists.send_modify(|lists| (self.list_in)(lists).contact = Some(Err(error)));
                 sleep(pause).await;
@@ -180,5 +177,38 @@ impl<T: Object> Follower<'_, T> {
             ));
         }
         Ok(Position { version: listing.version, listed: Instant::now(), unused: Some(listing.objects) })
+    }
+}
+
+/// Pause before the next attempt. An overloaded API server gets the time that it asks for, or else twice the last one.
+fn pause_after(result: &Result<()>, last: Duration) -> Duration {
+    match result {
+        Err(Error::Overloaded(_, asked)) => asked.unwrap_or(2 * last).clamp(PAUSE, PAUSE_MAX),
+        Ok(()) | Err(_) => PAUSE,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overloaded_api_server_gets_longer_pauses_up_to_a_limit() {
+        let overloaded =
+            |seconds: Option<u64>| Err(Error::Overloaded("429".into(), seconds.map(Duration::from_secs)));
+        let results = [
+            overloaded(None),
+            overloaded(None),
+            overloaded(Some(40)),
+            overloaded(None),
+            overloaded(Some(0)),
+            Ok(()),
+        ];
+        let mut pause = PAUSE;
+        let seconds = results.map(|result| {
+            pause = pause_after(&result, pause);
+            pause.as_secs()
+        });
+        assert_eq!(seconds, [4, 8, 40, 60, 2, 2]);
     }
 }
