@@ -6,7 +6,7 @@
 //! | a lookup of Spine is wrong for longer than one of Consul | Spine's median is at most Consul's worst figure and `RESOLUTION`. Figures that leases decide are exempt |
 //! | a call through Envoy fails | never, or briefly where `failed_calls_max` says why |
 //!
-//! Each figure is that of the worst view. Only this build of Spine is judged.
+//! Each figure is that of the worst view. The previous release is judged only in a run without this build.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,17 +83,20 @@ impl Measure {
 #[derive(Debug)]
 pub struct TruthReport {
     records: BTreeMap<(Event, Registry), Vec<EventRecord>>,
+    judged: Registry,
     violations: Vec<String>,
 }
 
 impl TruthReport {
     /// Checks the records of trials.
     pub fn of(trials: &[TrialRecord]) -> Self {
-        let mut report = Self { records: BTreeMap::new(), violations: Vec::new() };
+        let has_this_build = trials.iter().any(|record| record.trial.target == Registry::Spine);
+        let judged = if has_this_build { Registry::Spine } else { Registry::Previous };
+        let mut report = Self { records: BTreeMap::new(), judged, violations: Vec::new() };
         for TrialRecord { trial, events } in trials {
             for record in events {
                 report.records.entry((record.event, trial.target)).or_default().push(record.clone());
-                if trial.target == Registry::Spine {
+                if trial.target == judged {
                     let named = |broken| format!("{trial}, {}: {broken}", name(&record.event));
                     report.violations.extend(broken_bounds(record).into_iter().map(named));
                 }
@@ -124,7 +127,7 @@ impl TruthReport {
 
     fn worse_than_consul(&self, event: Event) -> Vec<String> {
         let compare = |measure: Measure| {
-            let (spine, _) = self.spread(event, Registry::Spine, measure)?;
+            let (spine, _) = self.spread(event, self.judged, measure)?;
             let (_, consul) = self.spread(event, Registry::Consul, measure)?;
             (spine > consul + RESOLUTION).then(|| {
                 format!(
@@ -164,8 +167,10 @@ fn failed_calls_max(event: Event) -> u32 {
     match event {
         // Until the lease ends, a call to a silent host waits for the caller's timeout of 2 s.
         Event::PowerLoss | Event::ZoneLoss => 20,
-        // Calls that are on their way, or begin between the removal of the last endpoint and the change of the route.
-        Event::Shutdown | Event::Upgrade => 5,
+        // The instances end before their agent tells the servers.
+        Event::Shutdown => 5,
+        // A sidecar accepts calls for its failed instance until the next check.
+        Event::Crash | Event::Hang => 10,
         _ => 0,
     }
 }
@@ -235,5 +240,12 @@ mod tests {
         assert!(violations(Event::Rollout, 0, 1, 0).contains("1 of 50 calls"));
         assert_eq!(violations(Event::PowerLoss, 30, 1, 6), "");
         assert!(violations(Event::PowerLoss, 46, 0, 6).contains("exceeds"));
+    }
+
+    #[test]
+    fn the_previous_release_is_judged_in_a_run_without_this_build() {
+        let previous = || trial(Registry::Previous, Event::Drain, 18, 0);
+        assert!(!TruthReport::of(&[previous()]).is_ok());
+        assert!(TruthReport::of(&[previous(), trial(Registry::Spine, Event::Drain, 3, 0)]).is_ok());
     }
 }

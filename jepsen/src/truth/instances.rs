@@ -107,10 +107,23 @@ struct Program {
 }
 
 impl Instances {
-    /// Starts an instance, and registers it at its host's agent.
+    /// Starts an instance on each of some hosts, and registers them at their agents.
     pub(super) fn start(
         &mut self,
         fleet: &mut Fleet,
+        service: &'static str,
+        hosts: impl Iterator<Item = &'static str>,
+        version: &str,
+    ) -> Result<Vec<Id>, Failure> {
+        let ids =
+            hosts.map(|host| self.launch(fleet, service, host, version)).collect::<Result<Vec<_>, _>>()?;
+        self.announce(fleet, &ids)?;
+        Ok(ids)
+    }
+
+    fn launch(
+        &mut self,
+        fleet: &Fleet,
         service: &'static str,
         host: &'static str,
         version: &str,
@@ -129,24 +142,31 @@ impl Instances {
         let name = format!("{service}-{number}");
         self.programs
             .insert(id, Program { listing, name, host, version: version.to_owned(), server, sidecar: None });
-        self.announce(fleet, id)?;
         Ok(id)
     }
 
     /// Starts the instances of a host again, as after a boot.
     pub(super) fn boot(&mut self, fleet: &mut Fleet, ids: &[Id]) -> Result<(), Failure> {
-        // The agent may list each of them again before it is registered.
-        self.set(ids, InstanceState::Up);
-        ids.iter().try_for_each(|id| self.announce(fleet, *id))
+        for id in ids {
+            self.programs[id].server.set(InstanceState::Up);
+        }
+        self.announce(fleet, ids)
     }
 
-    fn announce(&mut self, fleet: &mut Fleet, id: Id) -> Result<(), Failure> {
-        let program = self.programs.get_mut(&id).expect("it hasn't ended");
-        let register = || fleet.put(program.host, "/v1/agent/service/register", &program.registration());
-        self.living.change(id, program.listing, true, register)?;
-        if program.listing.service == MESH_SERVICE && fleet.is_spine() {
-            program.sidecar = Some(fleet.start_sidecar(program.host, &program.name, "")?);
+    /// Registers instances that run. They are required only after the last registration, so that no figure has the time
+    /// that the harness takes for the others.
+    fn announce(&mut self, fleet: &mut Fleet, ids: &[Id]) -> Result<(), Failure> {
+        for id in ids {
+            self.living.set(*id, Listing { is_changing: true, ..self.programs[id].listing }, true);
         }
+        for id in ids {
+            let program = self.programs.get_mut(id).expect("it hasn't ended");
+            fleet.put(program.host, "/v1/agent/service/register", &program.registration())?;
+            if program.listing.service == MESH_SERVICE && fleet.is_spine() {
+                program.sidecar = Some(fleet.start_sidecar(program.host, &program.name, "")?);
+            }
+        }
+        self.set(ids, InstanceState::Up);
         Ok(())
     }
 

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Services outside the mesh, with their numbers of instances. The job has some only while it runs.
-const SERVICES: [(&str, usize); 5] = [("shop", 24), ("search", 18), ("cart", 15), ("db", 3), ("job", 0)];
+const SERVICES: [(&str, usize); 5] = [("shop", 24), ("search", 30), ("cart", 9), ("db", 3), ("job", 0)];
 /// Shortest time for which the effect of an event is watched. A lookup may be right at first, and wrong later.
 const WATCHED: Duration = Duration::from_secs(8);
 /// The same for hosts that are gone: their lease of 30 s, and the time after its end.
@@ -113,17 +113,22 @@ impl Week {
                 let old = self.instances.of_service("shop");
                 self.start("shop", old.len())?;
                 self.watch(WATCHED_AT_START);
-                return self.end(&old, event == Event::Deployment);
+                self.end(&old, event == Event::Deployment)?;
+                if event == Event::Deployment {
+                    return Ok(());
+                }
+                let crashed = self.choose("shop", 1);
+                self.fail_for_a_while(&crashed, InstanceState::Stopped);
             }
             Event::ScaleIn | Event::ScaleInWithoutDeregistration => {
-                let surplus = self.choose("search", 12);
+                let surplus = self.choose("search", 22);
                 self.end(&surplus, event == Event::ScaleIn)?;
                 self.start("search", surplus.len())?;
             }
             Event::Drain => {
                 let chosen = self.choose("shop", 21);
                 self.instances.set_maintenance(&self.fleet, chosen[0], true)?;
-                self.disturb(&chosen[1..], InstanceState::Failing);
+                self.fail_for_a_while(&chosen[1..], InstanceState::Failing);
                 self.instances.set_maintenance(&self.fleet, chosen[0], false)?;
             }
             Event::BatchJob => {
@@ -132,12 +137,12 @@ impl Week {
                 return self.end(&job, false);
             }
             Event::Crash => {
-                let chosen = self.choose("db", 2);
-                self.disturb(&chosen, InstanceState::Stopped);
+                let chosen = [self.choose("db", 2), self.choose(MESH_SERVICE, 1)].concat();
+                self.fail_for_a_while(&chosen, InstanceState::Stopped);
             }
             Event::Hang => {
-                let chosen = self.choose("cart", 10);
-                self.disturb(&chosen, InstanceState::Hung);
+                let chosen = [self.choose("cart", 6), self.choose(MESH_SERVICE, 1)].concat();
+                self.fail_for_a_while(&chosen, InstanceState::Hung);
             }
             Event::Rollout | Event::Upgrade => return self.replace_version(event == Event::Rollout),
             Event::AgentRestart => {
@@ -180,7 +185,7 @@ impl Week {
         let mut hosts = HOSTS;
         hosts.shuffle(&mut self.rng);
         let hosts = hosts.into_iter().cycle().take(count);
-        hosts.map(|host| self.instances.start(&mut self.fleet, service, host, "v1")).collect()
+        self.instances.start(&mut self.fleet, service, hosts, "v1")
     }
 
     fn choose(&mut self, service: &str, count: usize) -> Vec<Id> {
@@ -199,7 +204,7 @@ impl Week {
     }
 
     /// Puts instances into a bad state for as long as its effect is watched.
-    fn disturb(&self, ids: &[Id], state: InstanceState) {
+    fn fail_for_a_while(&self, ids: &[Id], state: InstanceState) {
         self.instances.set(ids, state);
         self.watch(WATCHED);
         self.instances.set(ids, InstanceState::Up);
@@ -211,10 +216,8 @@ impl Week {
         let old = self.instances.of_service(MESH_SERVICE);
         let taken: Vec<_> = old.into_iter().map(|id| self.instances.host_of(id)).collect();
         let free: Vec<_> = HOSTS.into_iter().filter(|host| !taken.contains(host)).collect();
-        for host in free.sample(&mut self.rng, 3) {
-            self.instances.start(&mut self.fleet, MESH_SERVICE, host, &format!("v{}", self.version))?;
-        }
-        Ok(())
+        let hosts = free.sample(&mut self.rng, 3).copied();
+        self.instances.start(&mut self.fleet, MESH_SERVICE, hosts, &format!("v{}", self.version)).map(drop)
     }
 
     fn replace_version(&mut self, rolls_out: bool) -> Result<(), Failure> {
@@ -246,6 +249,8 @@ impl Week {
         self.watch(WATCHED_PAST_LEASE);
         self.fleet.site.matrix().heal();
         hosts.iter().try_for_each(|host| self.fleet.site.start_again(host))?;
+        // A machine starts its agent before its programs.
+        thread::sleep(WATCHED_AT_START);
         self.instances.boot(&mut self.fleet, &ids)?;
         if self.fleet.is_spine() {
             self.fleet.await_sidecars(MESH_SERVICE, self.instances.of_service(MESH_SERVICE).len())?;
@@ -263,7 +268,7 @@ impl Week {
             _ => self.fleet.isolate(&[leader]),
         }
         let chosen = self.choose("db", 1);
-        self.disturb(&chosen, InstanceState::Stopped);
+        self.fail_for_a_while(&chosen, InstanceState::Stopped);
         match event {
             Event::ServerDies => self.fleet.site.start_again(leader)?,
             Event::ServerHangs => self.fleet.site.process(leader).signal(Signal::CONT)?,

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 pub enum Event {
     /// 24 new instances replace the old ones, which deregister
     Deployment,
-    /// The same, but the old ones are killed and stay registered
+    /// The same, but the old ones are killed and stay registered. Then a new one crashes
     DeploymentWithoutDeregistration,
-    /// Two thirds of a service's instances deregister and end
+    /// 22 of a service's 30 instances deregister and end
     ScaleIn,
     /// The same, but they stay registered
     ScaleInWithoutDeregistration,
@@ -20,9 +20,9 @@ pub enum Event {
     Drain,
     /// A job of 20 instances starts and ends, and stays registered
     BatchJob,
-    /// Two of a database's three instances crash
+    /// Two of a database's three instances crash, and one in the mesh
     Crash,
-    /// Two thirds of a service's instances accept connections and never respond
+    /// Two thirds of a service's instances accept connections and never respond, and one in the mesh
     Hang,
     /// `spine rollout` moves a service of the mesh to a new version
     Rollout,
