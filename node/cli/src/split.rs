@@ -5,17 +5,19 @@
 //! command can simply be repeated.
 
 pub(crate) mod entries;
+mod versions;
 
 use std::time::Duration;
 
 use clap::Args;
 use spine_client::{Client, Error, Mesh, proto as v1};
-use spine_model::{
-    config_entry::edit::{Editable, Resolver, Splitter, check_sum},
-    says_nothing,
-};
+use spine_model::config_entry::edit::{Editable, Resolver, Splitter, check_sum};
+use spine_proto::split::ends_with_versions;
 
-use self::entries::{Share, subset};
+use self::{
+    entries::{Share, subset},
+    versions::{Fallback, Versions},
+};
 use super::{
     Connection, Printing, Streams, config::EditedEntry, connect::status::await_acknowledged, exit::Failure,
     outages, print, rollout,
@@ -75,8 +77,8 @@ impl Split {
         }
         let splitter = EditedEntry::<Splitter>::read(mesh, &self.service).await?;
         print::rows(streams, self.printing.output, &entries::shares(&splitter.content))?;
-        if changed_at.is_none() && entries::steers_lookups(&splitter.content) {
-            writeln!(streams.err, "note: the shares also hold for the lookups of Spine's clients")?;
+        if changed_at.is_none() {
+            self.note_state(&client, &splitter.content, streams).await?;
         }
         if splitter.content.meta.contains_key(rollout::PROGRESS) {
             writeln!(streams.err, "note: a rollout has set these shares, and hasn't ended")?;
@@ -87,6 +89,31 @@ impl Split {
             survey.warn_of_silent(streams)?;
             writeln!(streams.err, "acknowledged by all connected proxies: {}", survey.proxy_count())?;
         }
+        Ok(())
+    }
+
+    /// Tells what the shares of a stored split don't show.
+    async fn note_state(
+        &self,
+        client: &Client,
+        splitter: &Splitter,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        if entries::steers_lookups(splitter) {
+            writeln!(streams.err, "note: the shares also hold for the lookups of Spine's clients")?;
+        }
+        if splitter.splits.is_empty() {
+            return Ok(());
+        }
+        let versions = Versions::read(client, &self.service, &entries::shares(splitter)).await?;
+        if ends_with_versions(&splitter.meta)
+            && versions.and_then(|it| it.fallback) == Some(Fallback::Successors)
+        {
+            let note =
+                "no version with a share is registered, so those that the split doesn't name get the calls";
+            writeln!(streams.err, "note: {note}")?;
+        }
+        outages::warn(client, streams, |service| service.eq_ignore_ascii_case(&self.service)).await;
         Ok(())
     }
 
@@ -111,31 +138,21 @@ impl Split {
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let is_empty = async |filter: &str| {
-            client.catalog.instances_where(&self.service, filter).await.is_ok_and(|found| found.is_empty())
-        };
-        if is_empty("").await {
+        let Some(versions) = Versions::read(client, &self.service, &self.shares).await? else {
             return Ok(());
-        }
-        let resolver = EditedEntry::<Resolver>::read(&client.mesh, &self.service).await?.content;
-        let (mut warnings, mut has_instances) = (Vec::new(), false);
-        for Share { version, .. } in self.shares.iter().filter(|share| share.percent > 0.0) {
-            if is_empty(&entries::filter_in(&resolver, version)).await {
-                warnings.push(format!("no instance of {} has the version {version}", self.service));
-            } else {
-                has_instances = true;
-            }
-        }
-        let fails_over = resolver.other.get("Failover").is_some_and(|it| !says_nothing(it));
-        let named: Vec<_> = self.shares.iter().map(|it| entries::filter_in(&resolver, &it.version)).collect();
-        let has_successor = !has_instances && !is_empty(&format!("not (({}))", named.join(") or ("))).await;
-        let result = match (fails_over, has_successor) {
-            (true, _) => "depend on the resolver's Failover",
-            (false, true) => "go to the versions that the split doesn't name",
-            (false, false) => "fail",
         };
-        warnings.extend((!has_instances).then(|| format!("so all requests through the mesh will {result}")));
-        streams.announce(&warnings, self.yes || has_instances)
+        let empty = versions.empty.iter();
+        let mut warnings: Vec<_> = empty
+            .map(|version| format!("no instance of {} has the version {version}", self.service))
+            .collect();
+        let result = match versions.fallback {
+            None => return streams.announce(&warnings, true),
+            Some(Fallback::Failover) => "depend on the resolver's Failover",
+            Some(Fallback::Successors) => "go to the versions that the split doesn't name",
+            Some(Fallback::Nothing) => "fail",
+        };
+        warnings.push(format!("so all requests through the mesh will {result}"));
+        streams.announce(&warnings, self.yes)
     }
 
     /// Writes the entries, and returns the index at which the shares changed.

@@ -47,7 +47,7 @@ pub struct Overview {
     pub chart: Option<CountSeries>,
     /// Summaries of the services.
     pub summaries: ServiceList,
-    /// Services that are down because of their config entries or of maintenance.
+    /// Services that are down because of their config entries, their sidecars or maintenance.
     pub outages: Outages,
     /// Failing services and nodes, the most severe first.
     pub failures: Vec<Failure>,
@@ -121,10 +121,7 @@ pub fn of(
     };
     let outages = outages::all(view, &status.datacenter, &failures.summaries, OUTAGE_INSTANCES_MAX);
     if outages.unexamined > 0 {
-        let text = format!(
-            "unknown whether callers reach {} services with a split or a resolver",
-            outages.unexamined
-        );
+        let text = format!("unknown whether callers reach {} services", outages.unexamined);
         upkeep.push(Finding::new("callers", None, text));
     }
     Ok(Overview {

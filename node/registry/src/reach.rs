@@ -8,6 +8,7 @@
 //! The rule for a split is [`spine_proto::split::receivers`], which lookups and the Rust client follow too.
 
 pub mod outages;
+mod unrouted;
 
 use std::{
     collections::BTreeMap,
@@ -56,14 +57,35 @@ pub struct Selection {
 }
 
 /// Receivers of the calls that reach a splitter.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum Division {
     /// The shares that have a healthy instance divide all calls.
     Shares,
-    /// No version with a share is registered, so the instances of the versions that the split doesn't name get them.
-    Unnamed(Group),
+    /// No version with a share is registered, so the split's [successors](Calls::successors) get the calls.
+    Successors,
     /// The calls fail.
-    Nobody(SharedVersions),
+    Nobody,
+}
+
+impl Division {
+    /// Decides who gets the calls of a splitter. `selection_of` gives the [selection](Calls::select) of a share.
+    pub fn of<'s>(
+        splits: &[ChainSplit],
+        selection_of: impl Fn(&ChainSplit) -> &'s Selection,
+        successors: Option<&Group>,
+    ) -> Self {
+        let shares = || splits.iter().filter(|split| split.weight > 0).map(&selection_of);
+        let shared = SharedVersions::of(
+            shares().any(|share| !share.groups.is_empty()),
+            shares().any(|share| share.has_registered),
+        );
+        let has_successor = successors.is_some_and(|group| !group.is_empty());
+        match split::receivers(Caller::Proxy, SplitState { shared, has_successor }) {
+            Receivers::Shares => Self::Shares,
+            Receivers::Unnamed => Self::Successors,
+            Receivers::All | Receivers::Nobody => Self::Nobody,
+        }
+    }
 }
 
 impl<'a> Calls<'a> {
@@ -101,29 +123,11 @@ impl<'a> Calls<'a> {
         selection
     }
 
-    /// Decides who gets the calls of a splitter. `entry` is its config entry, and `selection_of` gives the
-    /// [selection](Self::select) of a share.
-    pub fn divide<'s>(
-        self,
-        entry: Option<&ConfigEntry>,
-        splits: &'a [ChainSplit],
-        selection_of: impl Fn(&ChainSplit) -> &'s Selection,
-    ) -> Division {
-        let shares = || splits.iter().filter(|split| split.weight > 0).map(&selection_of);
-        let shared = SharedVersions::of(
-            shares().any(|share| !share.groups.is_empty()),
-            shares().any(|share| share.has_registered),
-        );
-        let ends_with_versions = |entry: &&ConfigEntry| {
-            shared == SharedVersions::Gone && split::ends_with_versions(&Splitter::parse(&entry.text).meta)
-        };
-        let unnamed = entry.filter(ends_with_versions).map(|entry| self.unnamed(&entry.name, splits));
-        let has_successor = unnamed.as_ref().is_some_and(|group| !group.is_empty());
-        match split::receivers(Caller::Proxy, SplitState { shared, has_successor }) {
-            Receivers::Shares => Division::Shares,
-            Receivers::Unnamed => Division::Unnamed(unnamed.unwrap_or_default()),
-            Receivers::All | Receivers::Nobody => Division::Nobody(shared),
-        }
+    /// Healthy instances of the versions that a splitter doesn't name. `None` unless its config entry lets it end with
+    /// its versions.
+    pub fn successors(self, entry: &ConfigEntry, splits: &'a [ChainSplit]) -> Option<Group> {
+        let ends_with_versions = split::ends_with_versions(&Splitter::parse(&entry.text).meta);
+        ends_with_versions.then(|| self.unnamed(&entry.name, splits))
     }
 
     /// Resolver to which a share leads.

@@ -32,17 +32,18 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
         return Err(Failure::MissingNodeAndAddress);
     }
     let registration = body.convert(&mut ignored)?;
-    let reply = call.json(&true).with_ignored(&ignored);
+    let service = registration.register.service.as_ref().map(|service| service.name.clone());
+    let reply = || call.json(&true).with_ignored(&ignored).with_all(call.outage_warning(service.as_ref()));
     if body.skip_node_update {
         let mut kept = registration.clone();
         kept.register.node_update = None;
         match call.register_checks(kept).await {
             // The node doesn't exist, so its row must be created.
             Err(Failure::Refused(Rejection::UnknownNode(_))) => {}
-            outcome => return outcome.map(|_| reply),
+            outcome => return outcome.map(|_| reply()),
         }
     }
-    call.register_checks(registration).await.map(|_| reply)
+    call.register_checks(registration).await.map(|_| reply())
 }
 
 /// Removes a node, an instance or a check. Succeeds if it doesn't exist.

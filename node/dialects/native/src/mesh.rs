@@ -67,8 +67,7 @@ impl Mesh for Api {
     ) -> Result<Response<v1::PutConfigEntryResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
         let (index, stored, entry) = self.put_json(&cx, request.json, request.expected_index).await?;
-        let service = ServiceName::parse(&entry.name).ok().filter(|_| entry.kind.is_in_chains());
-        let warning = service.and_then(|service| self.outage_warning(&cx, &service));
+        let warning = self.entry_warning(&cx, &entry);
         // Programs rely on this message being `Copy`, so it can't get a list.
         let mut response = crate::warning::response(v1::PutConfigEntryResponse { index, stored }, warning);
         let ignored = config_entry::ignored_fields(&entry);
@@ -126,7 +125,7 @@ impl Mesh for Api {
         let wire = request.intentions.unwrap_or_default();
         let name = wire.destination.clone();
         let done = self.put_typed(&cx, name, || typed::decode_intentions(wire), request.expected_index);
-        Ok(Response::new(done.await?))
+        Ok(done.await?)
     }
 
     async fn get_intentions(
@@ -164,7 +163,7 @@ impl Mesh for Api {
         let wire = request.split.unwrap_or_default();
         let name = wire.service.clone();
         let done = self.put_typed(&cx, name, || typed::decode_split(wire), request.expected_index);
-        Ok(Response::new(done.await?))
+        Ok(done.await?)
     }
 
     async fn get_split(
@@ -303,7 +302,7 @@ impl Api {
         name: String,
         decode: impl FnOnce() -> Decoded<T> + Send + 'static,
         expected: Option<u64>,
-    ) -> Result<v1::PutTypedEntryResponse, Error> {
+    ) -> Result<Response<v1::PutTypedEntryResponse>, Error> {
         // A message can hold much JSON, which isn't parsed for strangers.
         precheck(&*self.registry, cx, &Demand::Right(ConfigKey::new(T::KIND, &name).write_need())).await?;
         let client = spine_registry::fair::Client::of(&*self.registry, cx);
@@ -311,7 +310,8 @@ impl Api {
         let (index, stored, entry) = self.put_json(cx, json, expected).await?;
         let ignored = config_entry::ignored_fields(&entry);
         let ignored_fields = ignored.fields().iter().map(|field| field.path.shown()).collect();
-        Ok(v1::PutTypedEntryResponse { index, stored, ignored_fields })
+        let response = v1::PutTypedEntryResponse { index, stored, ignored_fields };
+        Ok(crate::warning::response(response, self.entry_warning(cx, &entry)))
     }
 
     /// Changes a config entry. Returns the index of the request, and whether the change was made.

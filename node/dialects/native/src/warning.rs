@@ -3,6 +3,7 @@
 
 use spine_core::{
     Deregister, Dialect, HostRows, NodeName, Registration, ReplacedBy, Service, ServiceName, Target,
+    stored::ConfigEntry,
 };
 use spine_registry::{Context, Read, reach::outages};
 use tonic::Response;
@@ -29,6 +30,12 @@ impl Api {
             &self.registry.status().datacenter,
             service,
         )
+    }
+
+    /// The same after the write of a config entry.
+    pub(crate) fn entry_warning(&self, cx: &Context, entry: &ConfigEntry) -> Option<String> {
+        let service = ServiceName::parse(&entry.name).ok().filter(|_| entry.kind.is_in_chains())?;
+        self.outage_warning(cx, &service)
     }
 
     /// Warning that holds if a registration, which is about to be proposed, changes anything.

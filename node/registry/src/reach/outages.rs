@@ -1,17 +1,24 @@
-//! Services whose callers reach no instance although failing checks aren't the whole cause: the config entries lead
-//! past the healthy instances, or all instances are in maintenance.
+//! Services whose callers reach no instance although failing checks aren't the whole cause: all instances are in
+//! maintenance, the config entries lead past the healthy ones, or these have no healthy sidecar.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use spine_core::{
-    Endpoint, MeshEndpoints, OneConfigEntry, Query, ServiceHealth, ServiceList, ServiceName, Severity,
-    Status,
-    stored::{ChainNode, ChainResolver, ConfigKey, ConfigKind},
+    ConfigEntriesOfKind, Endpoint, InstanceId, MeshEndpoints, OneConfigEntry, ReadableCallers,
+    RegisteredCallers, ServiceHealth, ServiceList, ServiceName, ServiceSummary, Severity, Status,
+    mesh::SIDECAR_SUFFIX,
+    stored::{ConfigKey, ConfigKind, DiscoveryChain},
 };
-use spine_proto::split::SharedVersions;
 
-use super::{Calls, Division, Instances};
+use super::unrouted::{self, Arrival, DeadEnd, XdsClient, whole};
 use crate::{View, internal::shell, shares};
+
+/// Config entries that may lead a service's calls past some of its instances.
+const STEERING: [ConfigKind; 3] =
+    [ConfigKind::ServiceSplitter, ConfigKind::ServiceResolver, ConfigKind::ServiceRouter];
 
 /// Service that callers don't reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +27,7 @@ pub struct Outage {
     pub service: ServiceName,
     /// Cause, in lower case.
     pub cause: String,
-    /// Command that mends it.
+    /// Command that mends it, or that shows the cause where no single command does.
     pub remedy: String,
     /// Number of the service's instances.
     pub registered: usize,
@@ -31,7 +38,7 @@ pub struct Outage {
 pub struct Outages {
     /// By the services' names in lower case.
     pub found: BTreeMap<ServiceName, Outage>,
-    /// Number of services with a split or a resolver that were too many or too large to examine.
+    /// Number of services that were too many or too large to examine.
     pub unexamined: usize,
 }
 
@@ -41,147 +48,192 @@ impl fmt::Display for Outage {
     }
 }
 
-/// Examines the listed services, as long as their instances fit into `budget`.
+/// Examines the listed services and those that only config entries define, as long as their instances fit into `budget`.
 pub fn all(view: &View, datacenter: &str, list: &ServiceList, mut budget: usize) -> Outages {
+    let summaries: BTreeMap<_, _> = list.services.iter().map(|it| (it.name.folded(), it)).collect();
+    let entries = STEERING.iter().filter_map(|kind| view.ask(&ConfigEntriesOfKind(*kind)).ok());
+    let names =
+        entries.flat_map(|rows| rows.value).filter_map(|row| ServiceName::parse(&row.content.name).ok());
+    let steered: BTreeSet<_> = names.map(|name| name.folded()).collect();
+    let serving = |it: &ServiceSummary| it.count(Status::Passing) + it.count(Status::Warning);
+    let has_healthy_sidecar = |name: &ServiceName| {
+        let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();
+        sidecars.and_then(|name| summaries.get(&name)).is_some_and(|it| serving(it) > 0)
+    };
+
     let mut outages = Outages::default();
-    for summary in &list.services {
-        let name = &summary.name;
-        let serving = summary.count(Status::Passing) + summary.count(Status::Warning);
-        let registered = serving + summary.count(Status::Critical);
-        let is_drained = serving == 0 && list.severity(summary, None) == Some(Severity::Maintenance);
-        if !is_drained && !is_steered(view, name) {
+    for name in summaries.keys().chain(steered.iter().filter(|name| !summaries.contains_key(*name))) {
+        let summary = summaries.get(name).copied();
+        // Most services are judged by their summaries, without a read of their instances.
+        let may_be_down = steered.contains(name)
+            || summary.is_some_and(|it| match serving(it) {
+                0 => list.severity(it, None) == Some(Severity::Maintenance),
+                _ => !has_healthy_sidecar(name) && is_upstream(view, name),
+            });
+        if !may_be_down {
             continue;
         }
+        let registered = summary.map_or(1, |it| serving(it) + it.count(Status::Critical));
         let Some(left) = budget.checked_sub(registered) else {
             outages.unexamined += 1;
             continue;
         };
         budget = left;
-        let outage = if is_drained { drained(view, name) } else { in_mesh(view, datacenter, name) };
-        outages.found.extend(outage.map(|outage| (name.folded(), outage)));
+        let outage = of_service(view, datacenter, summary.map_or(name, |it| &it.name));
+        outages.found.extend(outage.map(|outage| (name.clone(), outage)));
     }
     outages
 }
 
 /// Outage of one service.
 pub fn of_service(view: &View, datacenter: &str, name: &ServiceName) -> Option<Outage> {
-    drained(view, name).or_else(|| is_steered(view, name).then(|| in_mesh(view, datacenter, name))?)
+    let instances = whole(view, &ServiceHealth(name.clone()))?;
+    drained(name, &instances).or_else(|| Callee::read(view, datacenter, name, instances)?.outage())
+}
+
+/// True if a service's split has ended with its versions, so that those that it doesn't name get the calls.
+pub fn has_successors(view: &View, datacenter: &str, name: &ServiceName) -> bool {
+    let callee =
+        whole(view, &ServiceHealth(name.clone())).and_then(|it| Callee::read(view, datacenter, name, it));
+    callee.is_some_and(|callee| matches!(callee.arrival, Arrival::Successors))
 }
 
 /// Warning for a write after which the config entries of a service lead to no instance. A large service gets none,
 /// because each of its registrations would read all others.
 pub fn warning_after_write(view: &View, datacenter: &str, name: &ServiceName) -> Option<String> {
     let is_examined = is_steered(view, name) && !view.is_large(&MeshEndpoints(name.clone()));
-    let outage = is_examined.then(|| in_mesh(view, datacenter, name))??;
+    let outage = is_examined.then(|| of_service(view, datacenter, name))??;
     // Headers carry only ASCII.
     let ascii = |c: char| if c.is_ascii() && !c.is_ascii_control() { c } else { '?' };
     Some(outage.to_string().chars().map(ascii).collect())
 }
 
-/// True if a config entry may lead a service's calls past some of its instances.
 fn is_steered(view: &View, name: &ServiceName) -> bool {
-    let kinds = [ConfigKind::ServiceSplitter, ConfigKind::ServiceResolver, ConfigKind::ServiceRouter];
-    let keys = kinds.map(|kind| ConfigKey::new(kind, name.as_str()));
-    keys.into_iter().any(|key| {
+    STEERING.into_iter().map(|kind| ConfigKey::new(kind, name.as_str())).any(|key| {
         key.read_need().is_none_or(|need| view.would_allow(&need))
             && view.ask(&OneConfigEntry(key)).is_ok_and(|row| row.value.is_some())
     })
 }
 
-/// Result of a query, unless a part of it is hidden from the sender. That part may have the instance that serves.
-fn whole<Q: Query>(view: &View, query: &Q) -> Option<Q::Value> {
-    view.ask(query).ok().filter(|answer| !answer.is_restricted).map(|answer| answer.value)
+/// True if a registered proxy names the service as its upstream.
+fn is_upstream(view: &View, name: &ServiceName) -> bool {
+    let callers = view.ask(&ReadableCallers(RegisteredCallers { service: name.clone(), limit: 1 }));
+    callers.is_ok_and(|callers| !callers.value.is_empty())
 }
 
-fn drained(view: &View, name: &ServiceName) -> Option<Outage> {
-    let rows = whole(view, &ServiceHealth(name.clone()))?;
-    let maintenance = |row: &Endpoint| {
-        let mut failing = row.checks.iter().filter(|check| check.status == Status::Critical);
-        failing.find(|check| check.definition.id.is_maintenance()).cloned()
-    };
+fn drained(name: &ServiceName, instances: &[Endpoint]) -> Option<Outage> {
     // A sidecar is down with its instance, which has the outage.
-    let own = rows.iter().map(|row| maintenance(row).filter(|_| row.instance.details.proxy.is_none()));
-    let first = own.collect::<Option<Vec<_>>>()?.into_iter().next()?;
-    let id = first.definition.service.as_ref().map(spine_core::InstanceId::as_str);
-    Some(Outage {
+    let mut remedies =
+        instances.iter().map(|row| end_of_maintenance(row).filter(|_| row.instance.details.proxy.is_none()));
+    let remedy = remedies.next()??;
+    remedies.all(|it| it.is_some()).then(|| Outage {
         service: name.clone(),
         cause: "all its instances are in maintenance".to_owned(),
-        remedy: shell::spine("maint delete", id.as_slice(), &[("node", first.node.as_str())]),
-        registered: rows.len(),
+        remedy,
+        registered: instances.len(),
     })
 }
 
-/// Outage of the calls through the mesh that no route takes.
-fn in_mesh(view: &View, datacenter: &str, name: &ServiceName) -> Option<Outage> {
-    let own = whole(view, &MeshEndpoints(name.clone())).filter(|rows| !rows.is_empty())?;
-    let chain = shares::chain(view, datacenter, name)?;
-    let mut instances = Instances::new();
-    for service in chain.targets.values().map(|target| &target.target.to.service) {
-        if !instances.contains_key(service) {
-            instances
-                .insert(service.clone(), whole(view, &MeshEndpoints(ServiceName::parse(service).ok()?))?);
-        }
+/// Command that ends the maintenance of an instance or of its node, if there is one.
+fn end_of_maintenance(row: &Endpoint) -> Option<String> {
+    let mut failing = row.checks.iter().filter(|check| check.status == Status::Critical);
+    let check = failing.find(|check| check.definition.id.is_maintenance())?;
+    let id = check.definition.service.as_ref().map(InstanceId::as_str);
+    Some(shell::spine("maint delete", id.as_slice(), &[("node", check.node.as_str())]))
+}
+
+/// Service that xDS clients call.
+struct Callee<'a> {
+    name: &'a ServiceName,
+    client: XdsClient,
+    chain: DiscoveryChain,
+    instances: Vec<Endpoint>,
+    /// Rows of the service itself that the client calls: its sidecars, or for gRPC its instances.
+    called: Vec<Endpoint>,
+    arrival: Arrival,
+}
+
+impl<'a> Callee<'a> {
+    /// `None` if nothing shows that such clients call it: a split may be written before its service exists.
+    fn read(view: &View, datacenter: &str, name: &'a ServiceName, instances: Vec<Endpoint>) -> Option<Self> {
+        let chain = shares::chain(view, datacenter, name)?;
+        let sidecars = XdsClient::Envoy.rows(view, name.clone())?;
+        let is_steered = is_steered(view, name);
+        let (client, called) = if is_upstream(view, name) || is_steered && !sidecars.is_empty() {
+            (XdsClient::Envoy, sidecars)
+        } else if is_steered && &*chain.protocol == "grpc" && !instances.is_empty() {
+            (XdsClient::Grpc, instances.clone())
+        } else {
+            return None;
+        };
+        let arrival = unrouted::follow(view, datacenter, &chain, client)?;
+        Some(Self { name, client, chain, instances, called, arrival })
     }
-    let calls = Calls { chain: &chain, instances: &instances, datacenter, port: "" };
-    let unrouted = match chain.nodes.get(&chain.start)? {
-        ChainNode::Router { routes, .. } => &routes.last()?.next,
-        ChainNode::Splitter { .. } | ChainNode::Resolver(_) => &chain.start,
-    };
-    // A version that the chain names without giving it calls may be one that was rolled back.
-    let is_named = |row: &Endpoint| {
-        let version = row.instance.service.meta.get("version");
-        chain.targets.values().any(|it| version == Some(&it.target.to.subset))
-    };
-    let healthy = own.iter().filter(|row| row.weight() > 0).min_by_key(|row| is_named(row));
-    let (kind, shared, targets) = match chain.nodes.get(unrouted)? {
-        ChainNode::Splitter { service, splits } => {
-            let resolvers = splits.iter().filter_map(|split| Some((&split.next, calls.resolver_of(split)?)));
-            let selections: BTreeMap<_, _> = resolvers.map(|(id, it)| (id, calls.select(it))).collect();
-            let entry = whole(view, &OneConfigEntry(ConfigKey::new(ConfigKind::ServiceSplitter, service)))?;
-            let entry = entry.as_ref().map(|row| &row.content);
-            let Division::Nobody(shared) = calls.divide(entry, splits, |split| &selections[&split.next])
-            else {
-                return None;
-            };
-            let with_share = splits.iter().filter(|split| split.weight > 0);
-            ("split", shared, with_share.filter_map(|split| calls.resolver_of(split)).collect())
-        }
-        ChainNode::Resolver(resolver) => {
-            let selection = calls.select(resolver);
-            (
-                "resolver",
-                SharedVersions::of(!selection.groups.is_empty(), selection.has_registered),
-                vec![resolver],
-            )
-        }
-        ChainNode::Router { .. } => return None,
-    };
-    let lack = match shared {
-        SharedVersions::Gone => "no instance is registered for that",
-        // Without any healthy instance, the failing checks are the cause.
-        SharedVersions::Failing if healthy.is_some() => "no instance of that is healthy",
-        SharedVersions::Failing | SharedVersions::Healthy => return None,
-    };
-    let caution =
-        if healthy.is_some_and(is_named) { "; only a version without a share is healthy" } else { "" };
-    Some(Outage {
-        service: name.clone(),
-        cause: format!(
-            "its {kind} sends calls through the mesh to {}, and {lack}{caution}",
-            named(calls, name, &targets)
-        ),
-        remedy: match healthy.unwrap_or(&own[0]).instance.service.meta.get("version") {
-            Some(version) => shell::spine("split", &[name.as_str(), &format!("{version}=100")], &[]),
-            None if kind == "split" => shell::spine("split", &[name.as_str()], &[]) + " --clear",
-            None => shell::spine("config delete", &["service-resolver", name.as_str()], &[]),
-        },
-        registered: own.len(),
-    })
+
+    fn outage(&self) -> Option<Outage> {
+        let Arrival::Nowhere(end) = &self.arrival else { return None };
+        let is_misled = self.called.iter().any(is_healthy) || !self.called.is_empty() && !end.has_registered;
+        if is_misled || !self.is_target_of(end) { Some(self.misled(end)) } else { self.without_sidecar() }
+    }
+
+    fn is_target_of(&self, end: &DeadEnd) -> bool {
+        end.targets.iter().any(|to| to.service.eq_ignore_ascii_case(self.name.as_str()))
+    }
+
+    fn down(&self, cause: String, remedy: String) -> Outage {
+        Outage { service: self.name.clone(), cause, remedy, registered: self.instances.len() }
+    }
+
+    /// Outage of a service with a healthy instance and no healthy sidecar. `None` if failing checks tell it already.
+    fn without_sidecar(&self) -> Option<Outage> {
+        let healthy = self.instances.iter().find(|row| is_healthy(row))?;
+        let remedy = self.called.iter().find_map(end_of_maintenance).or_else(|| {
+            let id = healthy.instance.service.id.as_str();
+            let lacks_sidecar = self.called.len() < self.instances.len();
+            lacks_sidecar.then(|| shell::spine("connect envoy", &[], &[("sidecar-for", id)]))
+        })?;
+        Some(self.down("calls through the mesh need a healthy sidecar, and it has none".to_owned(), remedy))
+    }
+
+    /// Outage of a service whose calls go where nothing serves them.
+    fn misled(&self, end: &DeadEnd) -> Outage {
+        let (name, kind) = (self.name.as_str(), end.kind.as_str());
+        let version = |row: &Endpoint| row.instance.service.meta.get("version").cloned();
+        // A version that the chain names without giving it calls may be one that was rolled back.
+        let is_named = |row: &&Endpoint| {
+            let version = version(row);
+            self.chain.targets.values().any(|it| version.as_ref() == Some(&it.target.to.subset))
+        };
+        let healthy = self.called.iter().filter(|row| is_healthy(row)).min_by_key(is_named);
+        let (calls, row) = match self.client {
+            XdsClient::Envoy => ("calls through the mesh", "sidecar"),
+            XdsClient::Grpc => ("the calls of gRPC clients with xDS", "instance"),
+        };
+        let lack = match (&end.problem, end.has_registered) {
+            (Some(problem), _) => problem.clone(),
+            (None, true) => format!("no {row} of that is healthy"),
+            (None, false) => format!("no {row} is registered for that"),
+        };
+        let caution = if healthy.as_ref().is_some_and(is_named) {
+            "; only a version without a share is healthy"
+        } else {
+            ""
+        };
+        let is_split = end.kind == ConfigKind::ServiceSplitter;
+        let entry = if is_split { "split" } else { "resolver" };
+        let targets: Vec<_> = end.targets.iter().map(|to| shares::target_name(name, to)).collect();
+        let cause = format!("its {entry} sends {calls} to {}, and {lack}{caution}", targets.join(" and "));
+        let remedy = match healthy.or(self.called.first()).and_then(version) {
+            _ if !self.is_target_of(end) => shell::spine("config read", &[kind, name], &[]),
+            _ if end.problem.is_some() => shell::spine("service list", &[name], &[]),
+            Some(version) => shell::spine("split", &[name, &format!("{version}=100")], &[]),
+            None if is_split => shell::spine("split", &[name], &[]) + " --clear",
+            None => shell::spine("config delete", &[kind, name], &[]),
+        };
+        self.down(cause, remedy)
+    }
 }
 
-/// Names of the subsets or services that some resolvers choose.
-fn named<'a>(calls: Calls<'a>, own: &ServiceName, resolvers: &[&'a ChainResolver]) -> String {
-    let targets = resolvers.iter().filter_map(|resolver| calls.targets(resolver).next());
-    let names: Vec<_> = targets.map(|it| shares::target_name(own.as_str(), &it.target.to)).collect();
-    names.join(" and ")
+fn is_healthy(row: &Endpoint) -> bool {
+    row.weight() > 0
 }

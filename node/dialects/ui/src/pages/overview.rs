@@ -1,5 +1,7 @@
 //! First page: what is failing, since when, and what has changed just before.
 
+use std::collections::BTreeSet;
+
 use spine_core::{Failure, InstanceKey, Severity, Status};
 use spine_registry::{
     overview::{self, Finding, Overview},
@@ -40,7 +42,11 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     let by_service = Tally::of(services.iter().map(ServiceWithSidecars::condition));
     let by_instance = Tally::sum(summaries.iter().map(|summary| visit.tally(summary)));
 
-    let mut verdict = verdict(&overview, by_service);
+    // A service that only config entries define has no row.
+    let listed: BTreeSet<_> = summaries.iter().map(|summary| summary.name.folded()).collect();
+    let unlisted = overview.outages.found.keys().filter(|name| !listed.contains(*name));
+    let with_unlisted = Tally::sum([by_service, Tally::of(unlisted.map(|_| Condition::Critical))]);
+    let mut verdict = verdict(&overview, with_unlisted);
     for outage in overview.outages.found.values().take(FAILURES_SHOWN) {
         verdict.detail.0.extend([service_link(&outage.service)].into_iter().chain(outage_line(outage)));
     }

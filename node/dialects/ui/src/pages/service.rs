@@ -37,7 +37,11 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let answer = visit.view.ask(&ServiceHealth(name.clone()))?;
     let (is_partial, endpoints) = (answer.is_restricted, answer.value);
     let history = history::of_service(&visit.view, name, limits::UI_ROWS_MAX);
+    let outage = outages::of_service(&visit.view, &visit.status.datacenter, name);
     let Some(summary) = ServiceSummary::of(&endpoints) else {
+        if let Some(outage) = &outage {
+            page.paragraph([text(name)].into_iter().chain(outage_line(outage)));
+        }
         page.blocks.extend(needs_nodes(visit).map(|note| Block::Paragraph(note.into())));
         // The history tells who removed the last instance.
         if let Some(history) = history.ok().filter(|history| !history.changes.is_empty()) {
@@ -64,11 +68,17 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
             if verdict.status == Some(Condition::Maintenance) { verdict.detail } else { Line::default() };
         verdict = Verdict { status: Some(Condition::Warning), headline, detail };
     }
-    if let Some(outage) = outages::of_service(&visit.view, &visit.status.datacenter, name) {
+    if let Some(outage) = outage {
         verdict.status = Some(Condition::Critical);
         "Callers reach no instance".clone_into(&mut verdict.headline);
         verdict.detail.0.splice(..0, [text(name)].into_iter().chain(outage_line(&outage)));
     }
+    let has_successors =
+        !unserved.is_empty() && outages::has_successors(&visit.view, &visit.status.datacenter, name);
+    verdict
+        .detail
+        .0
+        .extend(has_successors.then(|| text("The versions that the split doesn't name get the calls.")));
     verdict.detail.0.extend(unserved);
     verdict.detail.0.extend(
         is_partial.then(|| text("Other instances are hidden, because you may not read their nodes.")),

@@ -219,11 +219,25 @@ impl<'a> Builder<'a> {
     /// share.
     fn shares(&mut self, node: &'a str, service: &str, splits: &'a [ChainSplit]) -> WeightedCluster {
         let entry = self.config.entries.get(&ConfigKey::new(ConfigKind::ServiceSplitter, service));
+        let successors = entry.and_then(|row| self.calls.successors(&row.content, splits));
         let selection_of = |split: &ChainSplit| &self.destinations[&*split.next].selection;
-        let has_healthy = match self.calls.divide(entry.map(|row| &row.content), splits, selection_of) {
+        let division = Division::of(splits, selection_of, successors.as_ref());
+        // Their cluster exists beforehand. A route would have to wait for a new one, and calls would fail meanwhile.
+        if let Some(group) = successors {
+            self.add_successors(node, service, &splits[0], group);
+        }
+        let has_healthy = match division {
             Division::Shares => true,
-            Division::Unnamed(group) => return self.unnamed_versions(node, service, &splits[0], group),
-            Division::Nobody(_) => false,
+            Division::Successors => {
+                self.output.warn(format!(
+                    "{service}: no version with a share is registered, so the others get the calls"
+                ));
+                let name = self.destinations[node].cluster.clone();
+                return WeightedCluster {
+                    clusters: vec![ClusterWeight { name, weight: Some(1), ..Default::default() }],
+                };
+            }
+            Division::Nobody => false,
         };
         let mut definitions =
             self.settings(ConfigKind::ServiceSplitter, service, settings::Splitter::of).splits;
@@ -257,23 +271,17 @@ impl<'a> Builder<'a> {
         WeightedCluster { clusters }
     }
 
-    /// Sends all calls of a splitter to the versions that it doesn't name, with the settings of one of its shares.
-    fn unnamed_versions(
-        &mut self,
-        node: &'a str,
-        service: &str,
-        share: &ChainSplit,
-        group: Group,
-    ) -> WeightedCluster {
-        let name = resource_name(service, UNNAMED_VERSIONS, &self.key.port);
-        self.output
-            .warn(format!("{service}: no version with a share is registered, so the others get the calls"));
+    /// Adds the destination for the versions that a splitter doesn't name, with the settings of one of its shares.
+    fn add_successors(&mut self, node: &'a str, service: &str, share: &ChainSplit, group: Group) {
         let Destination { resolver, balancer, .. } = &self.destinations[&*share.next];
-        let selection = Selection { groups: vec![group], ..Selection::default() };
-        let destination =
-            Destination { cluster: name.clone(), resolver, balancer: balancer.clone(), selection };
+        let groups = Vec::from_iter((!group.is_empty()).then_some(group));
+        let destination = Destination {
+            cluster: resource_name(service, UNNAMED_VERSIONS, &self.key.port),
+            resolver,
+            balancer: balancer.clone(),
+            selection: Selection { groups, ..Selection::default() },
+        };
         self.destinations.insert(node, destination);
-        WeightedCluster { clusters: vec![ClusterWeight { name, weight: Some(1), ..Default::default() }] }
     }
 
     /// Clusters and their endpoints. Envoy also gets those that no route uses now, so that a shift is one

@@ -10,6 +10,7 @@ mod callers;
 mod client;
 mod effects;
 mod json;
+mod outages;
 mod permissions;
 mod random;
 mod scripts;

@@ -63,7 +63,7 @@ fn server(case: &Value) -> TestServer {
 }
 
 /// Percent of the calls that each version gets, by a client's routes and endpoints.
-fn reached(client: &FakeClient) -> Value {
+pub(crate) fn reached(client: &FakeClient) -> Value {
     let (routes, endpoints) =
         (client.resources(ResourceType::Routes), client.resources(ResourceType::Endpoints));
     let route = *find(routes["api"], &["route"]).last().unwrap();
@@ -128,4 +128,21 @@ fn an_overview_counts_the_services_that_are_too_large_to_examine() {
     assert_eq!((examined.found.len(), examined.unexamined), (1, 0));
     let beyond = outages::all(&view, "dc1", &list, 2);
     assert_eq!((beyond.found.len(), beyond.unexamined), (0, 1));
+}
+
+/// A route to a new cluster would have to wait for it, while the old one is empty already.
+#[test]
+fn a_proxy_has_the_successors_before_the_last_version_with_a_share_leaves() {
+    let case =
+        json!({"healthy": ["v1", "v3"], "failing": [], "shares": {"v1": 100}, "ends_with_versions": true});
+    let server = server(&case);
+    let mut client = FakeClient::connect(&server, ClientSettings::new(sidecar_of("web-9"), false));
+    let clusters = |client: &FakeClient| json!(client.resources(ResourceType::Cluster));
+    client.catch_up(&server);
+    let before = clusters(&client);
+    assert_eq!(reached(&client), json!({"v1": 100}));
+    server.http("PUT", "/v1/agent/service/deregister/api-1", "").unwrap();
+    client.catch_up(&server);
+    assert_eq!(reached(&client), json!({"v3": 100}));
+    assert_eq!(clusters(&client), before);
 }
