@@ -81,7 +81,7 @@ pub use self::{
         ResolvePreparedQuery, UncompiledTemplate,
     },
     protected::{FindProtected, ProtectedRows},
-    proxies::{ReadableCallers, ReadableDestinations, ServicesWithProxies},
+    proxies::{CalledServices, ReadableCallers, ReadableDestinations, ServicesWithProxies},
     queue::{
         FirstInQueue, HolderOfQueue, KeyQueue, NoDataKeyAhead, PlaceInQueue, QueueFront, QueuePlace,
         QueuePosition, RoomInQueue,

@@ -1,6 +1,6 @@
 //! Queries for people who look at the mesh: the services that have proxies, and the neighbours of a service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, Query, RegisteredCallers, callers::referring_to, has_many_rows};
 use crate::{
@@ -34,6 +34,35 @@ impl Query for ServicesWithProxies {
     fn restrict(&self, mut services: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         services.retain(|service| reader.sees(reader.may_read_service(service)));
         Ok(services)
+    }
+}
+
+/// Services that a proxy has as its upstream, each with one of its callers, by their names in lower case. They need
+/// have no instance.
+#[derive(Clone, Copy, Debug)]
+pub struct CalledServices;
+
+impl Query for CalledServices {
+    type Value = BTreeMap<ServiceName, ServiceName>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let calls = state.catalog().upstreams().map(|(upstream, caller)| (upstream.clone(), caller.clone()));
+        self.head(state).with(calls.collect())
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        Answer::new(state, vec![Topic::Instances], ())
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        has_many_rows(state.catalog().upstreams())
+    }
+
+    fn restrict(&self, mut calls: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        calls.retain(|upstream, caller| {
+            reader.sees(reader.may_read_service(upstream) && reader.may_read_service(caller))
+        });
+        Ok(calls)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Services whose callers reach no instance although failing checks aren't the whole cause: all instances are in
-//! maintenance, the config entries lead past the healthy ones, or these have no healthy sidecar.
+//! maintenance, the config entries lead past the healthy ones, or proxies call a service without a healthy sidecar.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,8 +7,9 @@ use std::{
 };
 
 use spine_core::{
-    ConfigEntriesOfKind, Endpoint, InstanceId, MeshEndpoints, OneConfigEntry, ReadableCallers,
-    RegisteredCallers, ServiceHealth, ServiceList, ServiceName, ServiceSummary, Severity, Status,
+    CalledServices, ConfigEntriesOfKind, Endpoint, InstanceId, MeshEndpoints, OneConfigEntry,
+    ReadableCallers, RegisteredCallers, ServiceHealth, ServiceList, ServiceName, ServiceSummary, Severity,
+    Status,
     mesh::SIDECAR_SUFFIX,
     stored::{ConfigKey, ConfigKind, DiscoveryChain},
 };
@@ -48,13 +49,14 @@ impl fmt::Display for Outage {
     }
 }
 
-/// Examines the listed services and those that only config entries define, as long as their instances fit into `budget`.
+/// Examines the listed services and those that only proxies name, as long as their instances fit into `budget`.
 pub fn all(view: &View, datacenter: &str, list: &ServiceList, mut budget: usize) -> Outages {
     let summaries: BTreeMap<_, _> = list.services.iter().map(|it| (it.name.folded(), it)).collect();
     let entries = STEERING.iter().filter_map(|kind| view.ask(&ConfigEntriesOfKind(*kind)).ok());
     let names =
         entries.flat_map(|rows| rows.value).filter_map(|row| ServiceName::parse(&row.content.name).ok());
     let steered: BTreeSet<_> = names.map(|name| name.folded()).collect();
+    let called = view.ask(&CalledServices).map(|answer| answer.value).unwrap_or_default();
     let serving = |it: &ServiceSummary| it.count(Status::Passing) + it.count(Status::Warning);
     let has_healthy_sidecar = |name: &ServiceName| {
         let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();
@@ -62,13 +64,13 @@ pub fn all(view: &View, datacenter: &str, list: &ServiceList, mut budget: usize)
     };
 
     let mut outages = Outages::default();
-    for name in summaries.keys().chain(steered.iter().filter(|name| !summaries.contains_key(*name))) {
+    for name in summaries.keys().chain(called.keys().filter(|name| !summaries.contains_key(*name))) {
         let summary = summaries.get(name).copied();
         // Most services are judged by their summaries, without a read of their instances.
         let may_be_down = steered.contains(name)
-            || summary.is_some_and(|it| match serving(it) {
+            || summary.is_none_or(|it| match serving(it) {
                 0 => list.severity(it, None) == Some(Severity::Maintenance),
-                _ => !has_healthy_sidecar(name) && is_upstream(view, name),
+                _ => !has_healthy_sidecar(name) && called.contains_key(name),
             });
         if !may_be_down {
             continue;
@@ -115,10 +117,10 @@ fn is_steered(view: &View, name: &ServiceName) -> bool {
     })
 }
 
-/// True if a registered proxy names the service as its upstream.
-fn is_upstream(view: &View, name: &ServiceName) -> bool {
-    let callers = view.ask(&ReadableCallers(RegisteredCallers { service: name.clone(), limit: 1 }));
-    callers.is_ok_and(|callers| !callers.value.is_empty())
+/// A service whose registered proxy has this one as its upstream.
+fn caller_of(view: &View, name: &ServiceName) -> Option<ServiceName> {
+    let callers = view.ask(&ReadableCallers(RegisteredCallers { service: name.clone(), limit: 1 })).ok()?;
+    callers.value.into_iter().next()
 }
 
 fn drained(name: &ServiceName, instances: &[Endpoint]) -> Option<Outage> {
@@ -146,6 +148,8 @@ fn end_of_maintenance(row: &Endpoint) -> Option<String> {
 struct Callee<'a> {
     name: &'a ServiceName,
     client: XdsClient,
+    /// One of the services whose proxies call it.
+    caller: Option<ServiceName>,
     chain: DiscoveryChain,
     instances: Vec<Endpoint>,
     /// Rows of the service itself that the client calls: its sidecars, or for gRPC its instances.
@@ -159,7 +163,8 @@ impl<'a> Callee<'a> {
         let chain = shares::chain(view, datacenter, name)?;
         let sidecars = XdsClient::Envoy.rows(view, name.clone())?;
         let is_steered = is_steered(view, name);
-        let (client, called) = if is_upstream(view, name) || is_steered && !sidecars.is_empty() {
+        let caller = caller_of(view, name);
+        let (client, called) = if caller.is_some() || is_steered && !sidecars.is_empty() {
             (XdsClient::Envoy, sidecars)
         } else if is_steered && &*chain.protocol == "grpc" && !instances.is_empty() {
             (XdsClient::Grpc, instances.clone())
@@ -167,13 +172,21 @@ impl<'a> Callee<'a> {
             return None;
         };
         let arrival = unrouted::follow(view, datacenter, &chain, client)?;
-        Some(Self { name, client, chain, instances, called, arrival })
+        Some(Self { name, client, caller, chain, instances, called, arrival })
     }
 
     fn outage(&self) -> Option<Outage> {
         let Arrival::Nowhere(end) = &self.arrival else { return None };
         let is_misled = self.called.iter().any(is_healthy) || !self.called.is_empty() && !end.has_registered;
-        if is_misled || !self.is_target_of(end) { Some(self.misled(end)) } else { self.without_sidecar() }
+        if is_misled || !self.is_target_of(end) {
+            Some(self.misled(end))
+        } else if self.instances.is_empty() && self.called.is_empty() {
+            let cause =
+                format!("{} calls it through the mesh, and it has no instance", self.caller.as_ref()?);
+            Some(self.down(cause, shell::spine("service history", &[self.name.as_str()], &[])))
+        } else {
+            self.without_sidecar()
+        }
     }
 
     fn is_target_of(&self, end: &DeadEnd) -> bool {
@@ -187,12 +200,14 @@ impl<'a> Callee<'a> {
     /// Outage of a service with a healthy instance and no healthy sidecar. `None` if failing checks tell it already.
     fn without_sidecar(&self) -> Option<Outage> {
         let healthy = self.instances.iter().find(|row| is_healthy(row))?;
-        let remedy = self.called.iter().find_map(end_of_maintenance).or_else(|| {
-            let id = healthy.instance.service.id.as_str();
-            let lacks_sidecar = self.called.len() < self.instances.len();
-            lacks_sidecar.then(|| shell::spine("connect envoy", &[], &[("sidecar-for", id)]))
-        })?;
-        Some(self.down("calls through the mesh need a healthy sidecar, and it has none".to_owned(), remedy))
+        let cause = "calls through the mesh need a healthy sidecar, and it has none";
+        if let Some(remedy) = self.called.iter().find_map(end_of_maintenance) {
+            return Some(self.down(cause.to_owned(), remedy));
+        }
+        let id = healthy.instance.service.id.as_str();
+        let remedy = shell::spine("connect envoy", &[], &[("sidecar-for", id)]);
+        let lacks_sidecar = self.called.len() < self.instances.len();
+        lacks_sidecar.then(|| self.down(format!("{cause}; start one on {}", healthy.node.name), remedy))
     }
 
     /// Outage of a service whose calls go where nothing serves them.
@@ -220,11 +235,13 @@ impl<'a> Callee<'a> {
             ""
         };
         let is_split = end.kind == ConfigKind::ServiceSplitter;
-        let entry = if is_split { "split" } else { "resolver" };
+        let entry = if is_split { "split" } else { kind.trim_start_matches("service-") };
         let targets: Vec<_> = end.targets.iter().map(|to| shares::target_name(name, to)).collect();
         let cause = format!("its {entry} sends {calls} to {}, and {lack}{caution}", targets.join(" and "));
         let remedy = match healthy.or(self.called.first()).and_then(version) {
-            _ if !self.is_target_of(end) => shell::spine("config read", &[kind, name], &[]),
+            _ if end.kind == ConfigKind::ServiceRouter || !self.is_target_of(end) => {
+                shell::spine("config read", &[kind, name], &[])
+            }
             _ if end.problem.is_some() => shell::spine("service list", &[name], &[]),
             Some(version) => shell::spine("split", &[name, &format!("{version}=100")], &[]),
             None if is_split => shell::spine("split", &[name], &[]) + " --clear",

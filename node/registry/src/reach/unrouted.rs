@@ -1,11 +1,12 @@
-//! Follows the calls to a service that no route of its router takes, as the proxies do. Views show these.
+//! Follows a service's calls as the proxies do. Views show the calls that no route with a condition takes.
 
 use std::collections::BTreeMap;
 
 use spine_core::{
     Endpoint, MeshEndpoints, OneConfigEntry, Query, ServiceHealth, ServiceName,
-    stored::{ChainNode, ChainResolver, ConfigKey, ConfigKind, DiscoveryChain, ServiceSubset},
+    stored::{ChainNode, ChainResolver, ChainRoute, ConfigKey, ConfigKind, DiscoveryChain, ServiceSubset},
 };
+use spine_model::config_entry::settings::{self, HttpMatch};
 
 use super::{Calls, Division, Instances, Selection};
 use crate::View;
@@ -19,7 +20,7 @@ pub(super) enum XdsClient {
     Grpc,
 }
 
-/// End of the calls that no route takes.
+/// End of these calls.
 pub(super) enum Arrival {
     /// The instances that the config entries name, or their failover.
     AsConfigured,
@@ -31,7 +32,7 @@ pub(super) enum Arrival {
 
 /// Part of a discovery chain that leads to no healthy instance.
 pub(super) struct DeadEnd {
-    /// Splitter or resolver.
+    /// Kind of the config entry that sends the calls there.
     pub(super) kind: ConfigKind,
     /// Subsets or services to which it sends the calls.
     pub(super) targets: Vec<ServiceSubset>,
@@ -70,11 +71,34 @@ pub(super) fn follow(
         }
     }
     let calls = Calls { chain, instances: &instances, datacenter, port: "" };
-    let start = match chain.nodes.get(&chain.start)? {
-        ChainNode::Router { routes, .. } => &routes.last()?.next,
-        ChainNode::Splitter { .. } | ChainNode::Resolver(_) => &chain.start,
+    let route = match chain.nodes.get(&chain.start)? {
+        ChainNode::Router { service, routes } => Some(route_for_all(view, service, routes)?),
+        ChainNode::Splitter { .. } | ChainNode::Resolver(_) => None,
     };
-    match chain.nodes.get(start)? {
+    let arrival = arrival(view, calls, route.map_or(&chain.start, |route| &route.next))?;
+    Some(match arrival {
+        Arrival::Nowhere(end) if route.is_some_and(|route| route.definition.is_some()) => {
+            Arrival::Nowhere(DeadEnd { kind: ConfigKind::ServiceRouter, ..end })
+        }
+        _ => arrival,
+    })
+}
+
+/// First route that takes every call. A chain adds one after those of the config entry.
+fn route_for_all<'a>(view: &View, service: &str, routes: &'a [ChainRoute]) -> Option<&'a ChainRoute> {
+    let entry = whole(view, &OneConfigEntry(ConfigKey::new(ConfigKind::ServiceRouter, service)))??;
+    let router = settings::Router::of(&entry.content);
+    let takes_all = |route: &settings::Route| {
+        let http = &route.condition.http;
+        let others = HttpMatch { path_prefix: String::new(), case_insensitive: false, ..http.clone() };
+        matches!(&*http.path_prefix, "" | "/") && others == HttpMatch::default()
+    };
+    routes.iter().find(|route| route.definition.is_none_or(|at| router.routes.get(at).is_some_and(takes_all)))
+}
+
+/// End of the calls that reach a splitter or a resolver.
+fn arrival(view: &View, calls: Calls<'_>, node: &str) -> Option<Arrival> {
+    match calls.chain.nodes.get(node)? {
         ChainNode::Splitter { service, splits } => {
             let mut shares = BTreeMap::new();
             for split in splits.iter().filter(|split| split.weight > 0) {

@@ -42,7 +42,7 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     let by_service = Tally::of(services.iter().map(ServiceWithSidecars::condition));
     let by_instance = Tally::sum(summaries.iter().map(|summary| visit.tally(summary)));
 
-    // A service that only config entries define has no row.
+    // A service without instances has no row.
     let listed: BTreeSet<_> = summaries.iter().map(|summary| summary.name.folded()).collect();
     let unlisted = overview.outages.found.keys().filter(|name| !listed.contains(*name));
     let with_unlisted = Tally::sum([by_service, Tally::of(unlisted.map(|_| Condition::Critical))]);

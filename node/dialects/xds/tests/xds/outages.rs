@@ -53,10 +53,6 @@ fn judged(server: &TestServer, service: &str) -> (Option<Outage>, bool) {
 fn a_service_is_down_in_each_state_in_which_a_proxy_reaches_nothing() {
     for (first, second) in STATES.iter().flat_map(|first| STATES.iter().map(move |second| (*first, *second)))
     {
-        // A service without instances isn't listed at all.
-        if [first, second] == [STATES[1]; 2] {
-            continue;
-        }
         let server = server("api", [first, second]);
         for split in [None, Some([100, 0]), Some([50, 50])] {
             if let Some(percents) = split {
@@ -85,6 +81,10 @@ fn an_outage_names_its_cause_and_a_command() {
         json!({"Kind": "service-resolver", "Name": "api", "DefaultSubset": version, "Subsets": subsets})
     };
     let alias = || json!({"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "api"}});
+    let route = |prefix: &str| {
+        let route = json!({"Match": {"HTTP": {"PathPrefix": prefix}}, "Destination": {"Service": "typo"}});
+        json!({"Kind": "service-router", "Name": "api", "Routes": [route]})
+    };
     let lines = [
         told("api", [drained, gone], none(), "api"),
         told("api", [drained_sidecar, gone], none(), "api"),
@@ -92,6 +92,9 @@ fn an_outage_names_its_cause_and_a_command() {
         told("api", [failing, healthy], only("v1"), "api"),
         told("other", [without_sidecar, gone], only("v3"), "api"),
         told("alias", [failing, failing], alias(), "alias"),
+        told("api", [healthy, healthy], route("/"), "api"),
+        told("typo", [healthy, healthy], none(), "typo"),
+        told("api", [healthy, healthy], route("/new"), "api"),
         // Nobody calls these through the mesh.
         told("other", [failing, without_sidecar], none(), "api"),
         told("other", [failing, failing], alias(), "alias"),
@@ -102,14 +105,18 @@ fn an_outage_names_its_cause_and_a_command() {
             "api is down: all its instances are in maintenance; run: spine maint delete api-1 --node=n1",
             "api is down: calls through the mesh need a healthy sidecar, and it has none; run: spine maint delete \
              api-1-sidecar-proxy --node=n1",
-            "api is down: calls through the mesh need a healthy sidecar, and it has none; run: spine connect envoy \
-             --sidecar-for=api-2",
+            "api is down: calls through the mesh need a healthy sidecar, and it has none; start one on n1; run: spine \
+             connect envoy --sidecar-for=api-2",
             "api is down: its resolver sends calls through the mesh to v1, and no sidecar of that is healthy; run: spine \
              config delete service-resolver api",
             "api is down: its resolver sends the calls of gRPC clients with xDS to v3, and no instance is registered for \
              that; run: spine config delete service-resolver api",
             "alias is down: its resolver sends calls through the mesh to api, and no sidecar of that is healthy; run: \
              spine config read service-resolver alias",
+            "api is down: its router sends calls through the mesh to typo, and no sidecar is registered for that; run: \
+             spine config read service-router api",
+            "typo is down: web calls it through the mesh, and it has no instance; run: spine service history typo",
+            "",
             "",
             "",
         ]
