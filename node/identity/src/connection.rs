@@ -1,10 +1,10 @@
 //! Connections to a server that must prove that it belongs to the cluster, before it is sent anything.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
@@ -12,11 +12,9 @@ use rustls::{
     crypto::{self, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
-    version::TLS13,
 };
+use spine_net::{ClientTls, OsNet, Stream, dial_address};
 use spine_proto::v1::enrollment_client::EnrollmentClient;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::{Error, Fingerprint, sha256, x509};
@@ -125,19 +123,11 @@ pub(crate) async fn channel(address: &str, trust: &Trust) -> Result<Channel, Err
     channel.map_err(|error| Error::Unreachable(format!("{address}: {error}")))
 }
 
-#[expect(clippy::disallowed_methods, reason = "a newcomer has no node yet, and no simulation runs it")]
-async fn handshake(address: &str, trust: &Trust) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-    let mut config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
-        .with_protocol_versions(&[&TLS13])
-        .expect("ring has the ciphers of TLS 1.3")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(trust.clone()))
-        .with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    let name = ServerName::from(stream.peer_addr()?.ip());
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+async fn handshake(address: &str, trust: &Trust) -> io::Result<impl Stream + use<>> {
+    let config = ClientTls::within_cluster(Arc::new(trust.clone())).offering(&["h2"]);
+    let stream = dial_address(&OsNet, address).await?;
+    // The verifier reads no name, and none is sent for an IP address.
+    spine_net::handshake(stream, Ipv4Addr::UNSPECIFIED.into(), Arc::new(config)).await
 }
 
 fn explained(address: &str, error: &io::Error) -> Error {

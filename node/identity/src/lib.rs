@@ -9,7 +9,7 @@
 //! A newcomer makes its private key and the secret of its token itself, and sends neither. The rules that say
 //! who may join are in `spine-core`, and the answering side is in `spine-server`.
 //!
-//! The crate depends on `spine-core`, `spine-proto` and `spine-grant`. Servers, agents and the command line use it.
+//! Servers, agents and the command line use this crate.
 
 mod authority;
 mod connection;

@@ -1,18 +1,14 @@
-//! Fields of certificates that the TLS library doesn't report: validity, subject, public key and signature.
-
-use std::ops::Range;
+//! Expiry, subject and signature of certificates, which the TLS library doesn't report.
 
 use rustls::pki_types::CertificateDer;
+use spine_net::x509::{SignedField, signed_part};
+pub(crate) use spine_net::x509::{public_key, validity};
 use time::OffsetDateTime;
-use yasna::{ASN1Result, BERReader, tags::TAG_UTCTIME};
+use yasna::BERReader;
 
 use crate::key::verifies;
 
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
-/// Positions among the signed fields of an X.509 certificate of version 3 (RFC 5280, section 4.1).
-const VALIDITY: usize = 4;
-const SUBJECT: usize = 5;
-const PUBLIC_KEY: usize = 6;
 
 /// Earliest time at which a certificate of a chain expires. `None` if none of them can be read.
 pub fn expiry(chain: &[CertificateDer<'_>]) -> Option<OffsetDateTime> {
@@ -21,13 +17,6 @@ pub fn expiry(chain: &[CertificateDer<'_>]) -> Option<OffsetDateTime> {
 
 fn not_after(certificate: &CertificateDer<'_>) -> Option<OffsetDateTime> {
     validity(certificate).map(|validity| validity.end)
-}
-
-/// Time in which a certificate is valid.
-pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Range<OffsetDateTime>> {
-    let validity = signed_field(certificate, VALIDITY)?;
-    let time = |position| yasna::parse_der(&field(&validity, position)?, read_time).ok();
-    Some(time(0)?..time(1)?)
 }
 
 /// Last common name (CN) in the subject of a certificate.
@@ -46,47 +35,15 @@ pub(crate) fn subject_attribute(certificate: &CertificateDer<'_>, wanted: &[u64]
         }
         Ok(())
     };
-    let subject = signed_field(certificate, SUBJECT)?;
+    let subject = SignedField::Subject.of(certificate)?;
     yasna::parse_der(&subject, |reader| reader.read_sequence_of(|set| set.read_set_of(&mut read_attribute)))
         .ok()?;
     found.filter(|text| !text.is_empty())
 }
 
-/// Public key of a certificate, without its algorithm. For P-256 it is an uncompressed point.
-pub(crate) fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    bits(&field(&signed_field(certificate, PUBLIC_KEY)?, 1)?)
-}
-
 /// Returns true if the holder of this P-256 key has signed the certificate, whether it has expired or not.
 pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, key: &[u8]) -> bool {
-    let signature = field(certificate, 2).and_then(|signature| bits(&signature));
-    field(certificate, 0).zip(signature).is_some_and(|(signed, signature)| verifies(key, &signed, &signature))
-}
-
-fn bits(encoded: &[u8]) -> Option<Vec<u8>> {
-    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method alone has fixed lifetimes")]
-    let bits = yasna::parse_der(encoded, |reader| reader.read_bitvec_bytes());
-    bits.ok().map(|(bytes, _)| bytes)
-}
-
-fn signed_field(certificate: &CertificateDer<'_>, position: usize) -> Option<Vec<u8>> {
-    field(&field(certificate, 0)?, position)
-}
-
-/// Encoded field of a DER sequence.
-fn field(sequence: &[u8], position: usize) -> Option<Vec<u8>> {
-    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method alone has fixed lifetimes")]
-    let fields = yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|field| field.read_der()));
-    fields.ok()?.into_iter().nth(position)
-}
-
-/// Reads a time. Years from 2050 on have another encoding.
-fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<OffsetDateTime> {
-    if reader.lookahead_tag()? == TAG_UTCTIME {
-        Ok(*reader.read_utctime()?.datetime())
-    } else {
-        Ok(*reader.read_generalized_time()?.datetime())
-    }
+    signed_part(certificate).is_some_and(|(signed, signature)| verifies(key, &signed, &signature))
 }
 
 #[cfg(test)]

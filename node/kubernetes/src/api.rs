@@ -245,6 +245,9 @@ fn failure(path: &str, error: &reqwest::Error) -> Error {
 
 /// The innermost cause, such as a certificate that doesn't fit.
 fn cause_of(error: &reqwest::Error) -> String {
+    if let Some(sentence) = spine_net::explain_tls(error) {
+        return sentence.to_owned();
+    }
     let cause = iter::successors(error.source(), |cause| (*cause).source()).last();
     cause.map_or_else(|| error.to_string(), ToString::to_string)
 }

@@ -66,6 +66,9 @@ fn refusal(status: StatusCode, text: &str) -> String {
 
 impl From<reqwest::Error> for Error {
     fn from(error: reqwest::Error) -> Self {
+        if let Some(sentence) = spine_net::explain_tls(&error) {
+            return Self::Unusable(format!("{error}: {sentence}"));
+        }
         // The error names the URL, and its last source says what went wrong.
         let cause = std::iter::successors(std::error::Error::source(&error), |cause| cause.source()).last();
         Self::Unusable(cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use reqwest::{Certificate, Client, Identity, Method, RequestBuilder, Response, Url, redirect};
+use reqwest::{Client, Method, RequestBuilder, Response, Url, redirect};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::Value;
+use spine_net::{Authorities, ClientTls};
 
 use crate::{Error, Result};
 
@@ -38,24 +39,24 @@ pub(crate) struct Http {
 impl Http {
     pub(crate) fn new(address: &str, default_port: u16, tls: &TlsPem) -> Result<Self> {
         let base = base_url(address, default_port, tls.ca.is_some() || tls.identity.is_some())?;
-        // This fails if the process has a provider already, which works as well.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let unusable = |_| Error::Usage("a certificate or key for the old registry isn't valid PEM".into());
-        let mut client = Client::builder()
+        let unusable =
+            |error| Error::Usage(format!("a certificate or key for the old registry can't be used: {error}"));
+        let mut settings = ClientTls::trusting(match &tls.ca {
+            Some(ca) => Authorities::none().with_pem(ca).map_err(unusable)?,
+            // A machine without CAs, such as a small container, can still use plain text.
+            None if base.starts_with("http:") => Authorities::none(),
+            None => Authorities::of_machine(),
+        });
+        if let Some(identity) = &tls.identity {
+            settings = settings.showing_pem(identity).map_err(unusable)?;
+        }
+        let client = Client::builder()
+            .tls_backend_preconfigured(settings.offering(&["http/1.1"]))
             .connect_timeout(CONNECT_TIME)
             .read_timeout(SILENCE_MAX)
             // The credential is for this server alone.
             .redirect(redirect::Policy::none())
             .no_proxy();
-        if let Some(ca) = &tls.ca {
-            client = client.tls_certs_only(Certificate::from_pem_bundle(ca).map_err(unusable)?);
-        } else if base.starts_with("http:") {
-            // A machine without CAs, such as a small container, can still use plain text.
-            client = client.tls_certs_only([]);
-        }
-        if let Some(identity) = &tls.identity {
-            client = client.identity(Identity::from_pem(identity).map_err(unusable)?);
-        }
         Ok(Self { client: client.build()?, base })
     }
 

@@ -1,9 +1,6 @@
-//! Outgoing connections of probes, logins and the host agent: TCP over a [`Net`], TLS, and one HTTP/1
-//! exchange.
-//!
-//! Nothing here has a timeout, follows a redirect or keeps a connection. Each caller decides that for itself.
+//! Additions to the dialer of [`spine_net`]: one HTTP/1 exchange, and a client's certificate from files.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -11,90 +8,14 @@ use http_body_util::Full;
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls::{
-    ClientConfig, ConfigBuilder, RootCertStore, SignatureScheme, WantsVerifier, client::ResolvesClientCert,
-    pki_types::ServerName, sign::CertifiedKey,
-};
-use tokio_rustls::TlsConnector;
+use rustls::{ClientConfig, RootCertStore, SignatureScheme, client::ResolvesClientCert, sign::CertifiedKey};
+use spine_net::{ClientTls, Stream, certified_key};
+pub use spine_net::{DialError, dial, secure};
 
 use crate::{
     limits::PROBE_HEAD_BYTES_MAX,
-    probe::{Denied, Guard},
-    tls::{self, PemFile, TlsError},
-    world::net::{Net, Stream},
+    tls::{PemFile, TlsError},
 };
-
-/// Error while connecting to a host.
-#[derive(Debug, thiserror::Error)]
-pub enum DialError {
-    /// The name can't be resolved.
-    #[error("can't resolve {0:?}: {1}")]
-    Unresolved(String, io::Error),
-    /// The name has no address.
-    #[error("{0:?} has no address")]
-    NoAddress(String),
-    /// The guard allows none of the addresses.
-    #[error(transparent)]
-    Denied(#[from] Denied),
-    /// No address accepts a connection. This one was tried last.
-    #[error("{0}: {1}")]
-    Connect(SocketAddr, io::Error),
-    /// The TLS handshake failed.
-    #[error("TLS: {0}")]
-    Tls(io::Error),
-}
-
-impl DialError {
-    /// Returns true if this server may not connect to the target. The error says nothing about the target
-    /// then.
-    pub(crate) fn is_denied(&self) -> bool {
-        matches!(self, Self::Denied(_))
-    }
-}
-
-/// Connects to the first address of a host that `guard` allows and that accepts the connection. Only a host
-/// that an operator has configured may go without a guard.
-///
-/// The name is resolved once, and the same addresses are checked and connected to. So a name that later
-/// resolves to something else can't bypass the check.
-///
-/// # Errors
-/// [`DialError`].
-pub async fn dial(
-    net: &dyn Net,
-    host: &str,
-    port: u16,
-    guard: Option<&Guard>,
-) -> Result<Box<dyn Stream>, DialError> {
-    let mut refused = None;
-    let found = net.resolve(host, port).await;
-    for address in found.map_err(|error| DialError::Unresolved(host.to_owned(), error))? {
-        if let Some(guard) = guard
-            && let Err(denied) = guard.check(address)
-        {
-            refused.get_or_insert(DialError::Denied(denied));
-            continue;
-        }
-        match net.connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => refused = Some(DialError::Connect(address, error)),
-        }
-    }
-    Err(refused.unwrap_or_else(|| DialError::NoAddress(host.to_owned())))
-}
-
-/// Makes the TLS handshake with the server `name`.
-///
-/// # Errors
-/// [`DialError::Tls`].
-pub async fn secure(
-    stream: Box<dyn Stream>,
-    name: ServerName<'static>,
-    config: Arc<ClientConfig>,
-) -> Result<Box<dyn Stream>, DialError> {
-    let stream = TlsConnector::from(config).connect(name, stream).await;
-    Ok(Box::new(stream.map_err(DialError::Tls)?))
-}
 
 /// Sends one request, and passes the response to `read`. The connection ends when that returns.
 ///
@@ -123,24 +44,14 @@ pub async fn exchange<F: Future>(
     answer.await
 }
 
-/// TLS settings of a client that trusts `roots` and shows no certificate.
-pub fn trusting(roots: impl Into<Arc<RootCertStore>>) -> Arc<ClientConfig> {
-    Arc::new(config_builder().with_root_certificates(roots).with_no_client_auth())
-}
-
-/// TLS settings of a client that trusts `roots`, and shows a certificate. The files are read for each
-/// handshake, so a renewed certificate needs no restart.
+/// Certificate of a client. The files are read for each handshake, so a renewed certificate needs no restart.
 ///
 /// # Errors
 /// The files are unusable now.
-pub fn identifying(
-    roots: impl Into<Arc<RootCertStore>>,
-    certificate: PemFile,
-    key: PemFile,
-) -> Result<Arc<ClientConfig>, TlsError> {
+#[doc(hidden)]
+pub fn identity_in(certificate: PemFile, key: PemFile) -> Result<Arc<dyn ResolvesClientCert>, TlsError> {
     let last = Mutex::new(identity(&certificate, &key)?);
-    let files = Arc::new(IdentityFiles { certificate, key, last });
-    Ok(Arc::new(config_builder().with_root_certificates(roots).with_client_cert_resolver(files)))
+    Ok(Arc::new(IdentityFiles { certificate, key, last }))
 }
 
 #[derive(Debug)]
@@ -166,7 +77,7 @@ impl ResolvesClientCert for IdentityFiles {
 }
 
 fn identity(certificate: &PemFile, key: &PemFile) -> Result<Arc<CertifiedKey>, TlsError> {
-    let identity = CertifiedKey::from_der(certificate.certificates()?, key.private_key()?, &tls::provider());
+    let identity = certified_key(certificate.certificates()?, key.private_key()?);
     identity.map(Arc::new).map_err(|source| TlsError::Unusable {
         certificate: certificate.clone(),
         key: key.clone(),
@@ -174,29 +85,35 @@ fn identity(certificate: &PemFile, key: &PemFile) -> Result<Arc<CertifiedKey>, T
     })
 }
 
-pub(crate) fn config_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(tls::provider())
-        .with_safe_default_protocol_versions()
-        .expect("ring has the ciphers of TLS 1.2 and 1.3")
+/// TLS settings of a client that trusts `roots` and shows no certificate.
+pub fn trusting(roots: impl Into<Arc<RootCertStore>>) -> Arc<ClientConfig> {
+    Arc::new(ClientTls::trusting(Arc::unwrap_or_clone(roots.into()).into()).offering(&[]))
+}
+
+/// TLS settings of a client that trusts `roots`, and shows the certificate that some files have at each handshake.
+///
+/// # Errors
+/// The files are unusable now.
+pub fn identifying(
+    roots: impl Into<Arc<RootCertStore>>,
+    certificate: PemFile,
+    key: PemFile,
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let tls = ClientTls::trusting(Arc::unwrap_or_clone(roots.into()).into());
+    Ok(Arc::new(tls.showing(identity_in(certificate, key)?).offering(&[])))
 }
 
 /// Root certificates of this machine.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct SystemRoots {
     /// The usable certificates.
     pub usable: RootCertStore,
-    /// Number of certificates that can't be parsed.
-    pub(crate) unusable: usize,
-    /// Errors of the files that can't be read.
-    pub(crate) errors: Vec<rustls_native_certs::Error>,
 }
 
 impl SystemRoots {
     /// Reads the certificates from the disk.
     pub fn load() -> Self {
-        let found = rustls_native_certs::load_native_certs();
-        let mut usable = RootCertStore::empty();
-        let (_, unusable) = usable.add_parsable_certificates(found.certs);
-        Self { usable, unusable, errors: found.errors }
+        Self { usable: spine_net::Authorities::of_machine().into() }
     }
 }

@@ -37,10 +37,7 @@ pub mod world;
 /// Parts that serve Spine's own crates, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{
-        embedded::{MainRuntime, as_part_of_node, occupancy::predecessors_ended},
-        probe::tls::unverified as unverified_tls,
-    };
+    pub use crate::embedded::{MainRuntime, as_part_of_node, occupancy::predecessors_ended};
 }
 
 use self::renamed::renamed;

@@ -22,6 +22,7 @@ use rustls::{
     server::{ClientCertVerifierBuilder, WebPkiClientVerifier},
 };
 use spine_file::limits::DOCUMENT_BYTES_MAX;
+use spine_net::Authorities;
 
 use self::pem::{is_encrypted, with_line_ends};
 use crate::{
@@ -230,6 +231,13 @@ impl PemFile {
             roots.add(certificate).map_err(|_| self.malformed(CERTIFICATE))?;
         }
         Ok(Arc::new(roots))
+    }
+
+    /// The same for an outgoing connection, whose server may show one of these certificates itself.
+    #[doc(hidden)]
+    pub fn trusted(&self) -> Result<Authorities, TlsError> {
+        self.authorities()?;
+        Ok(Authorities::none().with(self.certificates()?))
     }
 
     /// Private key in the file.

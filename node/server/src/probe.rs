@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header::HOST};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
+use spine_net::{OsNet, dial_address};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -13,7 +14,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// The text says why there was no response with status 200.
-#[expect(clippy::disallowed_methods, reason = "this process is no node")]
 pub async fn get(url: &str) -> Result<(), String> {
     let url = url.parse::<Uri>().ok().filter(|url| url.scheme_str() == Some("http"));
     let (Some(server), Some(path)) =
@@ -22,7 +22,7 @@ pub async fn get(url: &str) -> Result<(), String> {
         return Err("expected a URL such as http://127.0.0.1:8500/readyz".to_owned());
     };
     let status = async {
-        let stream = tokio::net::TcpStream::connect(server.as_str()).await?;
+        let stream = dial_address(&OsNet, server.as_str()).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         let request = Request::get(path.as_str()).header(HOST, server.as_str()).body(Empty::<Bytes>::new())?;

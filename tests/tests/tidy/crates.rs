@@ -12,11 +12,12 @@ const OURS: &[(&str, &str)] = &[
     ("proto", ""),
     ("etcd-proto", ""),
     ("file", ""),
+    ("net", ""),
     ("storage", "file"),
     ("grant", "core file"),
     ("model", "core"),
     ("client", "file proto"),
-    ("identity", "core file grant model proto"),
+    ("identity", "core file net grant model proto"),
     ("registry", "core model grant proto"),
     ("consul", "core model registry"),
     ("dns", "core registry"),
@@ -25,14 +26,14 @@ const OURS: &[(&str, &str)] = &[
     ("ui", "core model registry"),
     ("xds", "core model registry proto"),
     ("link", "core registry proto identity native"),
-    ("replica", "core file registry proto storage"),
+    ("replica", "core file net registry proto storage"),
     (
         "server",
-        "core file model registry proto storage grant identity client replica consul dns etcd native ui xds link",
+        "core file net model registry proto storage grant identity client replica consul dns etcd native ui xds link",
     ),
-    ("agent", "core file model registry proto grant identity replica server consul dns native"),
-    ("mirror", "core model client"),
-    ("kubernetes", "core file client"),
+    ("agent", "core file net model registry proto grant identity replica server consul dns native"),
+    ("mirror", "core net model client"),
+    ("kubernetes", "core file net client"),
     (
         "cli",
         "core file model registry proto storage grant identity client replica server consul native xds mirror kubernetes",
@@ -117,6 +118,16 @@ struct RestrictedName {
 
 const REPLICA: &[&str] = &["node/replica/src/"];
 const CORE: &[&str] = &["node/core/src/"];
+/// Sources that open outgoing connections, which `node/net` does for all of them.
+const CONNECTING: &[&str] = &[
+    "node/agent/src/",
+    "node/identity/src/",
+    "node/kubernetes/src/",
+    "node/link/src/",
+    "node/mirror/src/",
+    "node/replica/src/",
+    "node/server/src/",
+];
 
 const RESTRICTED_NAMES: &[RestrictedName] = &[
     RestrictedName { name: "openraft", not_in: REPLICA, but_in: &["node/replica/src/raft/"] },
@@ -126,6 +137,9 @@ const RESTRICTED_NAMES: &[RestrictedName] = &[
         not_in: &["node/storage/src/"],
         but_in: &["node/storage/src/sled.rs", "node/storage/src/sled/", "node/storage/src/sled_log/"],
     },
+    RestrictedName { name: "tokio_rustls::TlsConnector", not_in: CONNECTING, but_in: &[] },
+    RestrictedName { name: "ClientConfig::builder", not_in: CONNECTING, but_in: &[] },
+    RestrictedName { name: "ClientConfig::builder_with_provider", not_in: CONNECTING, but_in: &[] },
     RestrictedName { name: "bincode", not_in: CORE, but_in: &["node/core/src/codec.rs"] },
     RestrictedName { name: "std::net", not_in: CORE, but_in: &[] },
     RestrictedName { name: "std::fs", not_in: CORE, but_in: &[] },

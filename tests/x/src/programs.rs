@@ -62,8 +62,15 @@ pub(crate) enum Lane {
 pub(crate) const LOG: &[&str] = &["node/replica/src", "node/storage/src"];
 const CONSUL: &str = "node/dialects/consul/src";
 const ETCD: &str = "node/dialects/etcd/src";
-const SECURE_CLUSTER: &[&str] =
-    &["node/file/", "node/identity/", "node/link/", "node/server/src", "node/src/", "docs/secure-cluster.md"];
+const SECURE_CLUSTER: &[&str] = &[
+    "node/file/",
+    "node/identity/",
+    "node/link/",
+    "node/net/",
+    "node/server/src",
+    "node/src/",
+    "docs/secure-cluster.md",
+];
 /// Code that reads what earlier releases have stored or sent.
 const FORMATS: &[&str] = &["node/core/src", "node/replica/src", "node/storage/src", "tests/upgrade/"];
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use spine_replica::world::net::Net;
+use spine_net::{Descriptor, Net, OpenFiles};
 use spine_server::config::HostPort;
 use tokio::{
     net::UdpSocket,
@@ -100,6 +100,7 @@ async fn ask_over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
     };
     let socket = UdpSocket::bind(any).await?;
+    OpenFiles::of_process().check_socket(Descriptor::of(&socket))?;
     socket.connect(server).await?;
     socket.send(question).await?;
     let mut response = vec![0; MESSAGE_BYTES_MAX];

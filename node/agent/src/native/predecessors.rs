@@ -10,13 +10,12 @@
 //!
 //! Any other row stays.
 
-use std::{io::ErrorKind, time::Duration};
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use spine_consul::offer::{CheckOffer, HostWrite};
 use spine_core::{CheckId, CheckKind, InstanceId, Service, Status, mesh::SIDECAR_SUFFIX};
 use spine_proto::v1::{self, catalog_client::CatalogClient, deregister_request::Target};
-use spine_replica::connector::{self, DialError};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -254,10 +253,9 @@ impl ServerRow {
     async fn serves_nobody(&self, host: &Host) -> bool {
         let Ok(port @ 1..) = u16::try_from(self.service.port) else { return false };
         let dial = || {
-            timeout(REFUSAL_TIME, connector::dial(&*host.servers.dialer.net, &self.node_address, port, None))
+            timeout(REFUSAL_TIME, spine_net::dial(&*host.servers.dialer.net, &self.node_address, port, None))
         };
-        self.service.address.is_empty()
-            && matches!(dial().await, Ok(Err(DialError::Connect(_, error))) if error.kind() == ErrorKind::ConnectionRefused)
+        self.service.address.is_empty() && matches!(dial().await, Ok(Err(error)) if error.is_refused())
     }
 }
 

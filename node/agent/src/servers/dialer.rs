@@ -5,13 +5,9 @@ use std::{io, pin::pin, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use spine_consul::host::MULTIPLEXED;
-use spine_replica::{
-    connector::{self, DialError},
-    preface::Prefaced,
-    world::net::{Net, Stream},
-};
+use spine_net::{DialError, Net, Stream};
+use spine_replica::preface::Prefaced;
 use tokio::time::Instant;
-use tokio_rustls::TlsConnector;
 
 use super::{
     ClientTls, ServerAddress,
@@ -87,7 +83,7 @@ impl Dialer {
             }
             let protocols: &[_] = if self.is_grpc { &["h2"] } else { &[] };
             let config = self.tls.config(protocols).map_err(|error| error.to_string())?;
-            connector::secure(stream, self.tls.name_of(host)?, config).await.map_err(reason)
+            spine_net::secure(stream, self.tls.name_of(host)?, config).await.map_err(reason)
         };
         within(self.allowed(CONNECT_TIME_MAX), address, pin!(dial)).await
     }
@@ -106,7 +102,7 @@ impl Dialer {
     ) -> Result<Option<Prefaced>, String> {
         let handshake = async {
             let config = self.tls.config(&[MULTIPLEXED, "http/1.1"]).map_err(|error| error.to_string())?;
-            let stream = TlsConnector::from(config).connect(self.tls.name_of(&address.at.host)?, stream);
+            let stream = spine_net::handshake(stream, self.tls.name_of(&address.at.host)?, config);
             let stream = stream.await.map_err(tls_reason)?;
             if stream.get_ref().1.alpn_protocol() != Some(MULTIPLEXED.as_bytes()) {
                 return Ok(None);
@@ -118,7 +114,7 @@ impl Dialer {
     }
 
     async fn connect(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
-        connector::dial(&*self.net, &address.at.host, address.at.port, None).await.map_err(reason)
+        spine_net::dial(&*self.net, &address.at.host, address.at.port, None).await.map_err(reason)
     }
 }
 

@@ -4,8 +4,9 @@ use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
+use spine_net::Authorities;
 use spine_replica::{
-    connector::{self, SystemRoots},
+    connector,
     tls::{PemFile, TlsError},
 };
 
@@ -34,17 +35,15 @@ impl ClientTls {
 
     /// Reads the files. Open connections stay, and after an error so does the configuration.
     pub(crate) fn load(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let roots = match &self.settings.ca {
-            Some(file) => PemFile::new("--tls-ca", file).authorities()?,
-            None => Arc::new(SystemRoots::load().usable),
-        };
-        let config = match &self.settings.certificate {
-            Some((certificate, key)) => {
-                let files = (PemFile::new("--client-cert", certificate), PemFile::new("--client-key", key));
-                connector::identifying(roots, files.0, files.1)?
-            }
-            None => connector::trusting(roots),
-        };
+        let mut tls = spine_net::ClientTls::trusting(match &self.settings.ca {
+            Some(file) => PemFile::new("--tls-ca", file).trusted()?,
+            None => Authorities::of_machine(),
+        });
+        if let Some((certificate, key)) = &self.settings.certificate {
+            let certificate = PemFile::new("--client-cert", certificate);
+            tls = tls.showing(connector::identity_in(certificate, PemFile::new("--client-key", key))?);
+        }
+        let config = Arc::new(tls.offering(&[]));
         *self.loaded.lock() = Some(config.clone());
         Ok(config)
     }

@@ -4,11 +4,12 @@ use std::{env, net::IpAddr, path::Path, sync::Once, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::{
-    Certificate, Client, ClientBuilder, Identity, Proxy, RequestBuilder, Url,
+    Client, ClientBuilder, Proxy, RequestBuilder, Url,
     dns::{Addrs, Name, Resolve, Resolving},
     redirect,
 };
 use spine_file::limits::DOCUMENT_BYTES_MAX;
+use spine_net::{Authorities, ClientTls};
 use tokio::{net::lookup_host, time::Instant};
 
 use super::{
@@ -47,19 +48,17 @@ impl Session {
         let token = issued.token.or(token_of_file).or(user.token).map(|token| token.trim().to_owned());
         let certificate = pem(user.client_certificate_data.as_deref(), user.client_certificate.as_deref())?;
         let key = pem(user.client_key_data.as_deref(), user.client_key.as_deref())?;
-        let (mut client, server) = connect_to(&cluster)?;
+        let (client, server) = connect_to(&cluster)?;
+        let mut tls = trust(&cluster, &server)?;
         if let Some(certificate) = issued.client_certificate_data.or(certificate) {
             let both = format!("{certificate}\n{}", issued.client_key_data.or(key).unwrap_or_default());
-            let identity = Identity::from_pem(both.as_bytes());
-            client =
-                client.identity(identity.map_err(|_| invalid("a client certificate or key that isn't PEM"))?);
+            let unusable =
+                |error| invalid(&format!("a client certificate or key that can't be used: {error}"));
+            tls = tls.showing_pem(both.as_bytes()).map_err(unusable)?;
         }
-        let client = client.build().map_err(|error| {
-            invalid(&format!(
-                "a certificate or key that can't be used: {}; a certificate must be of X.509 v3",
-                super::cause_of(&error)
-            ))
-        })?;
+        let client = client.tls_backend_preconfigured(tls.offering(&["http/1.1"])).build();
+        let client = client
+            .map_err(|error| invalid(&format!("settings that can't be used: {}", super::cause_of(&error))))?;
         Ok(Self {
             client,
             server,
@@ -94,22 +93,12 @@ fn connect_to(cluster: &Cluster) -> Result<(ClientBuilder, Url)> {
     let url = Url::parse(&complete).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     let mut url = url.ok_or_else(|| invalid("a `server` that is no URL"))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    // This fails if the process has a provider already, which works as well.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let mut client = Client::builder()
         .user_agent(concat!("spine-sync/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_TIME)
         .read_timeout(SILENCE_TIME)
         // The credential is for this server alone.
         .redirect(redirect::Policy::none());
-    let ca = pem(cluster.certificate_authority_data.as_deref(), cluster.certificate_authority.as_deref())?;
-    if let Some(ca) = ca {
-        let certificates = Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
-        client = client.tls_certs_only(certificates.ok_or_else(|| invalid("a CA that isn't PEM"))?);
-    } else if cluster.insecure_skip_tls_verify || url.scheme() == "http" {
-        // A small container has no CAs of its own.
-        client = client.tls_certs_only([]).tls_danger_accept_invalid_certs(cluster.insecure_skip_tls_verify);
-    }
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let given = |field: &Option<String>| field.clone().filter(|text| !text.is_empty());
     client = match (given(&cluster.proxy_url), given(&cluster.tls_server_name).filter(|name| *name != host)) {
@@ -142,6 +131,19 @@ fn connect_to(cluster: &Cluster) -> Result<(ClientBuilder, Url)> {
         (None, None) => client,
     };
     Ok((client, url))
+}
+
+fn trust(cluster: &Cluster, server: &Url) -> Result<ClientTls> {
+    let ca = pem(cluster.certificate_authority_data.as_deref(), cluster.certificate_authority.as_deref())?;
+    Ok(ClientTls::trusting(match ca {
+        Some(ca) => {
+            Authorities::none().with_pem(ca.as_bytes()).map_err(|_| invalid("a CA that isn't PEM"))?
+        }
+        None if cluster.insecure_skip_tls_verify => return Ok(ClientTls::trusting_anybody()),
+        // A small container has no CAs of its own.
+        None if server.scheme() == "http" => Authorities::none(),
+        None => Authorities::of_machine(),
+    }))
 }
 
 /// Resolver that answers each name with the addresses of one host.

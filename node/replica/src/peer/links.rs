@@ -22,6 +22,7 @@ use std::{
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use spine_net::dial_address;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::transport::{Channel, Endpoint};
 
@@ -29,7 +30,7 @@ use super::{PeerAddresses, tls::PeerTls};
 use crate::{
     limits::{PEER_CONNECTION_WINDOW, PEER_STREAM_WINDOW},
     raft::Timing,
-    world::net::{Net, Stream, host_and_port},
+    world::net::{Net, Stream},
 };
 
 /// Silence on a connection with an open call after which a ping is sent.
@@ -224,27 +225,12 @@ fn channel(
 
 /// Connects to a peer. If TLS fails and isn't required, the connection speaks plain text.
 async fn connect(net: &dyn Net, address: &str, tls: Option<&PeerTls>) -> io::Result<Box<dyn Stream>> {
-    let stream = dial(net, address).await?;
+    let stream = dial_address(net, address).await?;
     let Some(tls) = tls else { return Ok(stream) };
     match tls.connect(stream, address).await {
-        Err(_) if !tls.is_required() => dial(net, address).await,
+        Err(_) if !tls.is_required() => dial_address(net, address).await,
         connected => connected,
     }
-}
-
-/// Connects to the first address of a peer that accepts the connection.
-async fn dial(net: &dyn Net, address: &str) -> io::Result<Box<dyn Stream>> {
-    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, format!("{address:?} is not HOST:PORT"));
-    let (host, port) = host_and_port(address).ok_or_else(invalid)?;
-    let mut refused = None;
-    for found in net.resolve(host, port).await? {
-        match net.connect(found).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => refused = Some(error),
-        }
-    }
-    Err(refused
-        .unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{host:?} has no address"))))
 }
 
 #[cfg(test)]

@@ -176,7 +176,7 @@ impl PeerTls {
     ) -> io::Result<Box<dyn Stream>> {
         let certificates = self.certificates.read().clone();
         let connected = async {
-            let stream = certificates.connector.connect(certificates.name, stream).await?;
+            let stream = spine_net::handshake(stream, certificates.name, certificates.client).await?;
             // In TLS 1.3 the handshake ends here before the server has checked this side's certificate. An
             // HTTP/2 server speaks first, so a first byte shows that it has accepted it.
             Prefaced::begun(Box::new(stream)).await

@@ -8,13 +8,12 @@
 //! every few minutes. Before a check becomes critical, another server probes its target as well ([`opinion`],
 //! over [`peers`]). Instances that are held with their host are probed in another way ([`held`]).
 //!
-//! [`net`] runs the probes. [`guard`] keeps them from link-local addresses, cloud metadata services and
+//! [`net`] runs the probes. A [`Guard`] keeps them from link-local addresses, cloud metadata services and
 //! Spine's own ports, so that nobody can misuse a check to attack the network around the server.
 
 mod assigned;
 mod follow;
 mod grpc;
-mod guard;
 mod held;
 mod hostless;
 mod http;
@@ -26,16 +25,15 @@ mod queue;
 mod redirect;
 mod scheduler;
 mod tcp;
-pub(crate) mod tls;
+mod tls;
 
-use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use spine_core::{Check, CheckKind, Member, Status, health::NO_RESPONSE, limits::OUTPUT_BYTES_MAX};
 
 pub use self::{
     assigned::AssignedCheck,
-    guard::{Denied, Guard},
     hostless::run_check,
     http::USER_AGENT,
     net::NetProber,
@@ -43,6 +41,7 @@ pub use self::{
     scheduler::{OUTPUT_REPORT_INTERVAL, Probes},
 };
 use crate::connector::DialError;
+pub use spine_net::{Denied, Guard};
 
 /// Runs a probe. The scheduler's tests have their own implementation.
 #[async_trait]
@@ -118,9 +117,7 @@ impl ProbeResult {
     fn failed(output: String, dial: Option<&DialError>) -> Self {
         match dial {
             Some(DialError::Denied(_)) => Self { denied: true, ..Self::critical(output) },
-            Some(DialError::Connect(_, error)) if error.kind() == ErrorKind::ConnectionRefused => {
-                Self::critical(output)
-            }
+            Some(error) if error.is_refused() => Self::critical(output),
             Some(DialError::Connect(..) | DialError::Unresolved(..) | DialError::NoAddress(_)) => {
                 Self::silent(output)
             }

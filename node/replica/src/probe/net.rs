@@ -1,18 +1,14 @@
 //! Probes over the real or simulated network.
 
-use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use rustix::process::{Resource, getrlimit};
 use spine_core::{CheckKind, GrpcProbe, HttpProbe, TcpProbe};
+use spine_net::{DialError, Net, OpenFiles, Stream, dial};
 use tokio::time::timeout;
 
 use super::{Guard, PortState, ProbeOptions, ProbeResult, Prober, grpc, http, tcp, tls::Tls};
-use crate::{
-    connector::{self, DialError},
-    limits::PROBE_TIME_MAX,
-    world::net::{Net, Stream},
-};
+use crate::limits::PROBE_TIME_MAX;
 
 /// Time limit of a check that doesn't set one, as in Consul.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -33,7 +29,7 @@ impl NetProber {
 
     /// Connects to a host, at an address that the guard allows.
     pub(super) async fn dial(&self, host: &str, port: u16) -> Result<Box<dyn Stream>, DialError> {
-        connector::dial(&*self.net, host, port, Some(&self.guard)).await
+        dial(&*self.net, host, port, Some(&self.guard)).await
     }
 }
 
@@ -60,18 +56,14 @@ impl Prober for NetProber {
         }
     }
 
-    /// A quarter of the open files. As many are for the probes of other servers, and the rest for everything else.
     fn runs_max(&self) -> usize {
-        let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-        files.map_or(usize::MAX, |files| files.div_ceil(4))
+        OpenFiles::of_process().for_probes()
     }
 
     async fn connect(&self, address: SocketAddr) -> PortState {
         match self.dial(&address.ip().to_string(), address.port()).await {
             Ok(_) => PortState::Open,
-            Err(DialError::Connect(_, error)) if error.kind() == ErrorKind::ConnectionRefused => {
-                PortState::Closed
-            }
+            Err(error) if error.is_refused() => PortState::Closed,
             Err(_) => PortState::Unknown,
         }
     }

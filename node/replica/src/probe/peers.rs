@@ -59,7 +59,8 @@ impl PeerProbes {
             identity: self.identity,
             gate: self.gate.clone(),
             registry,
-            runs: Arc::new(Semaphore::new(prober.runs_max().min(PEER_PROBE_RUNS_MAX))),
+            // The server's own probes have the larger share of the open files.
+            runs: Arc::new(Semaphore::new(prober.runs_max().div_ceil(4).min(PEER_PROBE_RUNS_MAX))),
             prober,
             runtime: Handle::current(),
         };

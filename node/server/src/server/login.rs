@@ -24,19 +24,16 @@ use hyper_util::{
     },
     rt::TokioIo,
 };
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, ServerName, pem::PemObject},
-};
+use rustls::{ClientConfig, pki_types::ServerName};
 use spine_core::WallTime;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
+use spine_net::{Authorities, ClientTls, DialError};
 use spine_registry::{
     Registry,
     login::{Identities, LoginHost, LoginRequest},
 };
 use spine_replica::{
-    connector::{self, DialError, SystemRoots},
-    limits,
+    connector, limits,
     world::{
         World,
         net::{Net, Stream},
@@ -128,14 +125,12 @@ impl LoginClient {
 
     /// TLS with these root certificates, or with those of this machine.
     fn tls(&self, ca: &str) -> Result<Arc<ClientConfig>, String> {
+        let trusting = |authorities| Arc::new(ClientTls::trusting(authorities).offering(&[]));
         if ca.is_empty() {
-            return Ok(self.system.get_or_init(|| connector::trusting(SystemRoots::load().usable)).clone());
+            return Ok(self.system.get_or_init(|| trusting(Authorities::of_machine())).clone());
         }
-        let certificates = CertificateDer::pem_slice_iter(ca.as_bytes()).collect::<Result<Vec<_>, _>>();
-        let mut roots = RootCertStore::empty();
-        roots
-            .add_parsable_certificates(certificates.map_err(|error| format!("the CA certificate: {error}"))?);
-        Ok(connector::trusting(roots))
+        let authorities = Authorities::none().with_pem(ca.as_bytes());
+        authorities.map(trusting).map_err(|error| format!("the CA certificate: {error}"))
     }
 }
 
@@ -268,7 +263,10 @@ mod tests {
 
     use std::net::SocketAddr;
 
-    use rustls::{ServerConfig, pki_types::PrivateKeyDer};
+    use rustls::{
+        ServerConfig,
+        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    };
     use spine_replica::tls;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::TlsAcceptor;

@@ -7,9 +7,11 @@ use rustls::{
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier, verify_server_name},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{NoServerSessionStorage, ParsedCertificate, danger::ClientCertVerifier},
+    sign::SingleCertAndKey,
     version::TLS13,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
+use spine_net::{ClientTls, certified_key};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use super::PeerTlsSettings;
 use crate::{
@@ -19,13 +21,13 @@ use crate::{
 
 const CERTIFICATE: &str = "--peer-tls-cert";
 /// Protocol within TLS: HTTP/2.
-const PROTOCOL: &[u8] = b"h2";
+const PROTOCOL: &str = "h2";
 
 /// Certificate of this server, and the CAs of its peers, ready for connections in both directions.
 #[derive(Clone)]
 pub(super) struct Certificates {
     pub(super) acceptor: TlsAcceptor,
-    pub(super) connector: TlsConnector,
+    pub(super) client: Arc<ClientConfig>,
     /// Name that the certificate of each server carries.
     pub(super) name: ServerName<'static>,
     /// Certificate of this server, followed by its chain towards a root.
@@ -61,24 +63,15 @@ impl Certificates {
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), secret.clone_key())
             .map_err(unusable)?;
-        server.alpn_protocols = vec![PROTOCOL.to_vec()];
+        server.alpn_protocols = vec![PROTOCOL.into()];
         // Without resumed sessions, each connection is checked against the present certificates.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        let mut client = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])
-            .expect("ring has the ciphers of TLS 1.3")
-            .with_webpki_verifier(trust.servers())
-            .with_client_auth_cert(chain.clone(), secret)
-            .map_err(unusable)?;
-        client.alpn_protocols = vec![PROTOCOL.to_vec()];
+        let identity = SingleCertAndKey::from(certified_key(chain.clone(), secret).map_err(unusable)?);
+        let mut client =
+            ClientTls::within_cluster(trust.servers()).showing(Arc::new(identity)).offering(&[PROTOCOL]);
         client.resumption = Resumption::disabled();
-        Ok(Self {
-            acceptor: Arc::new(server).into(),
-            connector: Arc::new(client).into(),
-            name,
-            chain: chain.into(),
-        })
+        Ok(Self { acceptor: Arc::new(server).into(), client: Arc::new(client), name, chain: chain.into() })
     }
 
     /// Checks that the other side of an accepted connection is a server. Its certificate is signed by a CA of

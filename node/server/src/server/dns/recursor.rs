@@ -10,6 +10,7 @@ use spine_dns::{
     Transport,
     limits::{DNS_RECURSION_TIME_MAX, DNS_RECURSIONS_MAX},
 };
+use spine_net::{Descriptor, OpenFiles};
 use spine_replica::{
     World,
     world::{net::Net, rng::Rng},
@@ -95,6 +96,7 @@ async fn ask_in_datagram(recursor: SocketAddr, question: &[u8]) -> io::Result<Ve
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     };
     let socket = UdpSocket::bind::<SocketAddr>(any).await?;
+    OpenFiles::of_process().check_socket(Descriptor::of(&socket))?;
     // Only its messages arrive then.
     socket.connect(recursor).await?;
     socket.send(question).await?;

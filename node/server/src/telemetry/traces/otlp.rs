@@ -2,12 +2,9 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use rustls::RootCertStore;
 use serde_json::{Value, json};
-use spine_replica::{
-    connector::{self, SystemRoots},
-    world::clock::Clock,
-};
+use spine_net::{Authorities, ClientTls};
+use spine_replica::world::clock::Clock;
 use tokio::time::Instant;
 use url::Url;
 
@@ -34,11 +31,11 @@ impl Collector {
     pub(crate) fn new(mut url: Url, server: String, clock: Arc<dyn Clock>) -> io::Result<Self> {
         // A machine without CAs can still use plain text.
         let is_plain = url.scheme() == "http";
-        let roots = if is_plain { RootCertStore::empty() } else { SystemRoots::load().usable };
+        let roots = if is_plain { Authorities::none() } else { Authorities::of_machine() };
         if !is_plain && roots.is_empty() {
             return Err(io::Error::other("none was found"));
         }
-        let client = outgoing::client_with(connector::trusting(roots)).timeout(ANSWER_TIME).no_proxy();
+        let client = outgoing::client_with(ClientTls::trusting(roots)).timeout(ANSWER_TIME).no_proxy();
         if url.path() == "/" {
             url.set_path("/v1/traces");
         }

@@ -1,22 +1,14 @@
 //! HTTP clients for S3 and its sources of credentials. Those of `object_store` need a default crypto provider.
 
-use std::{error::Error, sync::Arc};
+use std::error::Error;
 
 use object_store::{
     ClientConfigKey as Key, ClientOptions,
     client::{HttpClient, HttpConnector},
 };
 use reqwest::{NoProxy, Proxy};
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject},
-};
-use spine_replica::{
-    connector::{self, SystemRoots},
-    internal::unverified_tls,
-};
+use spine_net::{Authorities, ClientTls};
 
-use super::is_true;
 use crate::outgoing;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -63,18 +55,17 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
     Ok(builder.build()?)
 }
 
-fn tls(options: &ClientOptions) -> Result<Arc<ClientConfig>, Failure> {
+fn tls(options: &ClientOptions) -> Result<ClientTls, Failure> {
     if is_set(options, Key::AllowInvalidCertificates) {
-        return Ok(unverified_tls());
+        return Ok(ClientTls::trusting_anybody());
     }
     let has_none = is_set(options, Key::NoSystemCertificates);
-    let mut roots = if has_none { RootCertStore::empty() } else { SystemRoots::load().usable };
+    let authorities = if has_none { Authorities::none() } else { Authorities::of_machine() };
     let has_proxy = options.get_config_value(&Key::ProxyUrl).is_some();
-    let of_proxy = options.get_config_value(&Key::ProxyCaCertificate).filter(|_| has_proxy);
-    for certificate in CertificateDer::pem_slice_iter(of_proxy.unwrap_or_default().as_bytes()) {
-        roots.add(certificate?)?;
-    }
-    Ok(connector::trusting(roots))
+    Ok(ClientTls::trusting(match options.get_config_value(&Key::ProxyCaCertificate).filter(|_| has_proxy) {
+        Some(of_proxy) => authorities.with_pem(of_proxy.as_bytes())?,
+        None => authorities,
+    }))
 }
 
 fn is_set(options: &ClientOptions, key: Key) -> bool {

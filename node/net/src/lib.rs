@@ -1,0 +1,28 @@
+//! Sockets of Spine's servers, agents and commands.
+//!
+//! ```text
+//!  name ──► dial ──► handshake ──► stream
+//!            │           │
+//!          Guard      ClientTls: whom this purpose trusts, and which certificate it shows
+//! ```
+//!
+//! Checks, peers, agents, joining, links and logins all connect in this way. Nothing here has a timeout, follows a
+//! redirect or keeps a connection: each caller decides that. [`OpenFiles`] keeps sockets from taking the files that the
+//! log needs.
+//!
+//! The crate serves Spine's other crates, and may change in any release.
+
+mod dial;
+mod guard;
+mod open_files;
+mod socket;
+mod tls;
+pub mod x509;
+
+pub use self::{
+    dial::{DialError, dial, dial_address, handshake, secure},
+    guard::{Denied, Guard},
+    open_files::{Descriptor, OpenFiles},
+    socket::{Accepted, Listener, Net, OsNet, Stream, host_and_port},
+    tls::{Authorities, ClientTls, UnusablePem, certified_key, explain_tls},
+};

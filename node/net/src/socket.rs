@@ -1,0 +1,142 @@
+//! Network: listeners and connections. Their streams are trait objects, so that a simulator can pass its own.
+
+use std::{fmt::Debug, io, net::SocketAddr, os::fd::AsFd, sync::Arc};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpSocket},
+    runtime::{self, Handle},
+};
+
+use crate::{Descriptor, OpenFiles};
+
+/// A connection: an ordered stream of bytes in both directions.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// The network of a machine.
+#[async_trait]
+pub trait Net: Send + Sync + Debug {
+    /// Listens on `address`. Port 0 selects a free one.
+    async fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>>;
+
+    /// Connects to `address`. Small writes are sent at once (`TCP_NODELAY`).
+    async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>>;
+
+    /// Resolves `host`, a name or an IP address. Returns its addresses with `port`, in the order in which to
+    /// try them.
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>>;
+}
+
+/// A listening port.
+#[async_trait]
+pub trait Listener: Send + Sync + Debug {
+    /// Accepts the next connection. Returns it with the client's address.
+    async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)>;
+
+    /// Does the same, and also returns the socket's number, if it has one.
+    #[doc(hidden)]
+    async fn accept_socket(&self) -> io::Result<Accepted> {
+        let (stream, peer) = self.accept().await?;
+        Ok(Accepted { stream, peer, descriptor: None })
+    }
+
+    /// Address that it listens on.
+    fn address(&self) -> io::Result<SocketAddr>;
+}
+
+/// Connection that a [`Listener`] has accepted.
+pub struct Accepted {
+    /// The connection.
+    pub stream: Box<dyn Stream>,
+    /// Address of the client.
+    pub peer: SocketAddr,
+    /// `None` on a simulated network.
+    pub descriptor: Option<Descriptor>,
+}
+
+/// The network of this machine.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OsNet;
+
+#[async_trait]
+impl Net for OsNet {
+    #[expect(clippy::disallowed_methods, reason = "this is World's network")]
+    async fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
+        let listener = TcpListener::bind(address).await?;
+        // The agents of a lost server all come at once, and one that finds the queue full waits for a second.
+        // The kernel reduces the length to `net.core.somaxconn`.
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(&listener).listen(i32::MAX)?;
+        Ok(Arc::new(OsListener(Mutex::new((Handle::current().id(), Arc::new(listener))))))
+    }
+
+    async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        OpenFiles::of_process().check_socket(Descriptor::of(&socket))?;
+        let stream = socket.connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Box::new(stream))
+    }
+
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(ip) = host.parse() {
+            return Ok(vec![SocketAddr::new(ip, port)]);
+        }
+        Ok(tokio::net::lookup_host((host, port)).await?.collect())
+    }
+}
+
+/// Splits `HOST:PORT`. The brackets of an IPv6 address are removed.
+pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    Some((host, port.parse().ok()?))
+}
+
+/// Bytes that the kernel accepts beyond those that it can send at once. Otherwise it keeps megabytes for a
+/// slow reader, and accepts more only when a third of them is read, so the reader would seem to have stopped.
+#[cfg(target_os = "linux")]
+const KERNEL_UNSENT_BYTES: u32 = 128 << 10;
+
+/// Socket, and the runtime that is told of its new connections.
+#[derive(Debug)]
+struct OsListener(Mutex<(runtime::Id, Arc<TcpListener>)>);
+
+impl OsListener {
+    /// Moves the socket to the calling runtime. The one that has bound it may be blocked, or have ended.
+    fn on_this_runtime(&self) -> io::Result<Arc<TcpListener>> {
+        let (runtime, listener) = &mut *self.0.lock();
+        let this = Handle::current().id();
+        if *runtime != this {
+            *listener = Arc::new(TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?);
+            *runtime = this;
+        }
+        Ok(listener.clone())
+    }
+}
+
+#[async_trait]
+impl Listener for OsListener {
+    async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
+        self.accept_socket().await.map(|accepted| (accepted.stream, accepted.peer))
+    }
+
+    async fn accept_socket(&self) -> io::Result<Accepted> {
+        let (stream, peer) = self.on_this_runtime()?.accept().await?;
+        let descriptor = Descriptor::of(&stream);
+        OpenFiles::of_process().check_socket(descriptor)?;
+        stream.set_nodelay(true)?;
+        #[cfg(target_os = "linux")]
+        // Without the option the connection works all the same.
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES);
+        Ok(Accepted { stream: Box::new(stream), peer, descriptor: Some(descriptor) })
+    }
+
+    fn address(&self) -> io::Result<SocketAddr> {
+        self.0.lock().1.local_addr()
+    }
+}
