@@ -187,6 +187,9 @@ impl Job {
     }
 }
 
+/// Open files of a script that runs: its output, the input of its guard, and a handle of both processes.
+const FILES_OF_SCRIPT: u32 = 4;
+
 /// Runs a limited number of checks at the same time. Further ones wait.
 struct Runner {
     prober: Arc<dyn Prober>,
@@ -201,7 +204,7 @@ impl Runner {
 
     /// Runs a check once. Returns the time at which it began, and its result.
     async fn run(&self, Job { row, script }: &Job) -> (Instant, ProbeResult) {
-        let _permit = self.runs.acquire().await;
+        let _permits = self.runs.acquire_many(if script.is_some() { FILES_OF_SCRIPT } else { 1 }).await;
         let began = Instant::now();
         match script {
             Some(script) => (began, script::run(script).await),

@@ -20,7 +20,10 @@ use spine_replica::world::{
 };
 use spine_server::{
     config::HostPort,
-    server::datagram::{DatagramSender, DatagramSocket},
+    server::{
+        datagram::{DatagramSender, DatagramSocket},
+        gate::Reserves,
+    },
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -116,6 +119,7 @@ impl DnsRelay {
     pub(super) async fn serve(self: Arc<Self>, ports: DnsPorts) {
         let mut tasks = JoinSet::new();
         let mut connections = JoinSet::new();
+        let gate = self.host.gate.for_port(AGENT_DNS_QUESTIONS_MAX, Reserves::None);
         let mut buffer = vec![0; MESSAGE_BYTES_MAX];
         loop {
             tokio::select! {
@@ -138,13 +142,13 @@ impl DnsRelay {
                         drop(permit);
                     });
                 }
-                (stream, _) = accept(&*ports.tcp, &mut connections, AGENT_DNS_QUESTIONS_MAX) => {
+                (accepted, connection) = accept(&*ports.tcp, &gate, &mut connections) => {
                     let Some(permit) = self.admit() else { continue };
                     let relay = self.clone();
                     connections.spawn(async move {
                         // The client has left, or sent no DNS message.
-                        let _ = relay.converse(stream).await;
-                        drop(permit);
+                        let _ = relay.converse(accepted.stream).await;
+                        drop((permit, connection));
                     });
                 }
             }

@@ -28,8 +28,9 @@ use http::{HeaderMap, HeaderName, Request, Response, header::USER_AGENT};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
+use spine_net::Accepted;
 use spine_proto::v1::{self, members_client::MembersClient};
-use spine_registry::Error;
+use spine_registry::{Error, fair::Client};
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
     preface::Prefaced,
@@ -40,6 +41,7 @@ use spine_server::{
     limits::{CANCELLED_CALLS_MAX, PING_ANSWER_TIME_MAX},
     server::{
         authority::AnyAuthority,
+        gate::{ConnectionPermit, Reserves},
         unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
     },
 };
@@ -52,7 +54,7 @@ use tonic::Status;
 
 pub(super) use self::{deadline::Deadline, relay::Relay};
 use super::{
-    listen::{accept, bind},
+    listen::{accept, bind, supervise},
     native::{Call, Cause, Handled, HostCalls},
     tokens::Token,
 };
@@ -112,22 +114,19 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, calls: Arc<HostCalls>) {
     let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
     let room = Arc::new(Semaphore::new(AGENT_GRPC_READ_BYTES_MAX));
     let relay = Relay::new(calls.host.servers.clone());
+    let gate = calls.host.gate.for_port(AGENT_GRPC_CONNECTIONS_MAX, Reserves::Shared);
     let mut connections = JoinSet::new();
     loop {
-        let (stream, peer) = accept(&*listener, &mut connections, AGENT_GRPC_CONNECTIONS_MAX).await;
+        let (Accepted { stream, peer, .. }, permit) = accept(&*listener, &gate, &mut connections).await;
         let connection = Arc::new(Connection {
             relay: relay.sibling(),
             calls: calls.clone(),
+            permit: permit.clone(),
             room: room.clone(),
             has_called_host: AtomicBool::new(false),
         });
-        let unsent = unsent.clone();
-        connections.spawn(async move {
-            let serve = move |backlog| connection.serve(stream, backlog);
-            if let Err(reason) = Backlog::watch(unsent, Some(peer.ip()), serve).await {
-                tracing::info!(%peer, "closed a connection: {reason}");
-            }
-        });
+        connections
+            .spawn(supervise(permit, unsent.clone(), peer, move |backlog| connection.serve(stream, backlog)));
     }
 }
 
@@ -135,6 +134,7 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, calls: Arc<HostCalls>) {
 struct Connection {
     calls: Arc<HostCalls>,
     relay: Relay,
+    permit: Arc<ConnectionPermit>,
     /// Permits for the bytes of the messages that the agent reads. All connections share them.
     room: Arc<Semaphore>,
     /// True once the agent has answered a call itself.
@@ -176,6 +176,9 @@ impl Connection {
     }
 
     async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
+        if let Err(refusal) = self.permit.admit(&Client::Local, request.uri().path()).result {
+            return refusal.grpc_response();
+        }
         let would_stray = would_stray(request.headers());
         let may_write = may_change_instances(request.uri().path());
         let mut response = match request.uri().path() {

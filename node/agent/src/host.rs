@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use spine_consul::{AGENT_TOKEN, HOST, Listeners, offer::Put};
 use spine_core::{NodeDefinition, NodeName, WallTime};
 use spine_replica::world::clock::Clock;
-use spine_server::definitions::{DefinitionFiles, Definitions};
+use spine_server::{
+    definitions::{DefinitionFiles, Definitions},
+    server::gate::ConnectionGate,
+};
 use tokio::sync::{Notify, RwLock, watch};
 
 use super::{
@@ -40,6 +43,8 @@ pub(super) struct Host {
     pub(super) node: NodeDefinition,
     /// Addresses on which the agent serves DNS and gRPC.
     pub(super) listeners: Mutex<Listeners>,
+    /// Admits the connections of the host's programs, on all ports.
+    pub(super) gate: Arc<ConnectionGate>,
     pub(super) servers: Arc<Servers>,
     pub(super) tokens: Tokens,
     pub(super) renewal: RenewalState,

@@ -287,7 +287,7 @@ impl Agent {
         *host.listeners.lock() = Listeners { dns: dns_address, grpc: expected_grpc, grpc_tls: None };
         let http_address = http.as_ref().and_then(|http| http.address().ok());
         if let Some(listener) = http {
-            tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(host.clone()))));
+            tasks.spawn(listen::serve(listener, host.gate.clone(), Arc::new(Proxy::new(host.clone()))));
         }
         if let Some(ports) = dns {
             tasks.spawn(Arc::new(DnsRelay::new(host.clone(), settings.dns, &*world.rng)).serve(ports));
@@ -452,6 +452,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         name: settings.name.clone(),
         node,
         listeners: parking_lot::Mutex::default(),
+        gate: spine_server::server::gate::ConnectionGate::of_agent(),
         memory: Arc::new(Memory::open(directory, world.clock.clone(), &servers.copies)),
         servers: servers.into(),
         tokens: Tokens::new(settings),

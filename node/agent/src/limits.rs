@@ -55,7 +55,7 @@ pub const AGENT_COPY_IDLE_MAX: Duration = Duration::from_mins(5);
 pub const AGENT_COPY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Time by which it may lag, whatever that interval is.
 pub const AGENT_COPY_LAG_MAX: Duration = Duration::from_secs(7);
-/// Concurrent probes and scripts of a host agent, in at most a quarter of its open files. Each check runs once at a time,
+/// Concurrent probes and scripts of a host agent, within their share of its open files. Each check runs once at a time,
 /// so below this limit one that hangs delays no other.
 pub const AGENT_PROBE_RUNS_MAX: usize = 4_096;
 /// Concurrent DNS questions of a host agent. Further ones aren't answered, and the client asks again.

@@ -2,16 +2,17 @@
 
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use hyper::{server::conn::http1, service::service_fn};
+use http::{HeaderValue, Request, header};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use spine_replica::{
-    limits::HEAD_BYTES_MAX,
-    world::net::{Listener, Net, Stream},
-};
+use spine_net::{Accepted, Listener, Net, Stream};
+use spine_registry::fair::Client;
+use spine_replica::limits::HEAD_BYTES_MAX;
 use spine_server::{
     config::{HostPort, defaults},
     limits::{HEAD_TIME_MAX, HEADERS_MAX},
     server::{
+        gate::{Admission, ConnectionGate, ConnectionPermit, PortGate, Reserves},
         large_head::ExplainedSocket,
         unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
     },
@@ -31,19 +32,20 @@ pub(super) async fn bind(net: &dyn Net, at: &HostPort) -> io::Result<Arc<dyn Lis
     net.listen(*address.ok_or(io::ErrorKind::NotFound)?).await
 }
 
-/// Waits for a connection for which there is room beside those in `open`.
+/// Waits for a connection that the gate admits. Meanwhile it forgets the tasks in `open` that have ended.
 pub(super) async fn accept(
     listener: &dyn Listener,
+    gate: &PortGate,
     open: &mut JoinSet<()>,
-    open_max: usize,
-) -> (Box<dyn Stream>, SocketAddr) {
+) -> (Accepted, Arc<ConnectionPermit>) {
     loop {
         tokio::select! {
             Some(_) = open.join_next() => {}
-            accepted = listener.accept() => match accepted {
-                Ok(accepted) if open.len() < open_max => return accepted,
-                // Closed at once, so that the client notices.
-                Ok(_) => {}
+            accepted = listener.accept_socket() => match accepted {
+                // The programs of a host share its address.
+                Ok(accepted) => if let Ok(permit) = gate.open(&Client::Local, accepted.descriptor) {
+                    return (accepted, permit.into());
+                },
                 Err(error) => {
                     tracing::warn!(%error, "can't accept a connection");
                     sleep(ACCEPT_RETRY_DELAY).await;
@@ -53,29 +55,55 @@ pub(super) async fn accept(
     }
 }
 
-/// Answers requests until it is dropped.
-pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
-    let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
-    let mut connections = JoinSet::new();
-    loop {
-        let (stream, peer) = accept(&*listener, &mut connections, defaults::CONNECTIONS_MAX).await;
-        let proxy = proxy.clone();
-        let unsent = unsent.clone();
-        connections.spawn(async move {
-            let serve = move |backlog| connection(stream, proxy, backlog);
-            if let Err(reason) = Backlog::watch(unsent, Some(peer.ip()), serve).await {
-                tracing::info!(%peer, "closed a connection: {reason}");
-            }
-        });
+/// Serves a connection until it ends, its client doesn't read, or it loses its place in the reserve.
+pub(super) async fn supervise<F: Future<Output = ()>>(
+    permit: Arc<ConnectionPermit>,
+    unsent: Arc<UnsentResponses>,
+    peer: SocketAddr,
+    serve: impl FnOnce(Arc<Backlog>) -> F,
+) {
+    tokio::select! {
+        served = Backlog::watch(unsent, Some(peer.ip()), serve) => if let Err(reason) = served {
+            tracing::info!(%peer, "closed a connection: {reason}");
+        },
+        _ = permit.until_evicted() => {}
     }
 }
 
-async fn connection(stream: Box<dyn Stream>, proxy: Arc<Proxy>, backlog: Arc<Backlog>) {
+/// Answers requests until it is dropped.
+pub(super) async fn serve(listener: Arc<dyn Listener>, gate: Arc<ConnectionGate>, proxy: Arc<Proxy>) {
+    let gate = gate.for_port(defaults::CONNECTIONS_MAX, Reserves::Shared);
+    let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
+    let mut connections = JoinSet::new();
+    loop {
+        let (Accepted { stream, peer, .. }, permit) = accept(&*listener, &gate, &mut connections).await;
+        let (proxy, of_requests) = (proxy.clone(), permit.clone());
+        let serve = move |backlog| connection(stream, of_requests, proxy, backlog);
+        connections.spawn(supervise(permit, unsent.clone(), peer, serve));
+    }
+}
+
+async fn connection(
+    stream: Box<dyn Stream>,
+    permit: Arc<ConnectionPermit>,
+    proxy: Arc<Proxy>,
+    backlog: Arc<Backlog>,
+) {
     let socket = ExplainedSocket::new(WatchedSocket::new(Box::new(ShortReads(stream)), backlog.clone()));
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: Request<Incoming>| {
         let proxy = proxy.clone();
         let backlog = backlog.clone();
-        async move { Ok::<_, Infallible>(CountedBody::around(proxy.answer(request).await, backlog)) }
+        let Admission { result, closing } = permit.admit(&Client::Local, request.uri().path());
+        async move {
+            let mut response = match result {
+                Ok(_) => proxy.answer(request).await,
+                Err(refusal) => refusal.http_response(),
+            };
+            if closing.follows(response.status()) {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(CountedBody::around(response, backlog))
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -100,10 +128,13 @@ mod tests {
     #[tokio::test]
     async fn a_connection_beyond_the_limit_is_closed() {
         let listener = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let mut open: JoinSet<()> = (0..AGENT_GRPC_CONNECTIONS_MAX).map(|_| std::future::pending()).collect();
+        let gate = ConnectionGate::of_agent().for_port(AGENT_GRPC_CONNECTIONS_MAX, Reserves::Shared);
+        let permits: Vec<_> = std::iter::from_fn(|| gate.open(&Client::Local, None).ok()).collect();
+        assert_eq!(permits.len(), AGENT_GRPC_CONNECTIONS_MAX);
+        let mut open = JoinSet::new();
         let mut client = OsNet.connect(listener.address().unwrap()).await.unwrap();
         tokio::select! {
-            _ = accept(&*listener, &mut open, AGENT_GRPC_CONNECTIONS_MAX) => panic!("there is no room"),
+            _ = accept(&*listener, &gate, &mut open) => panic!("there is no room"),
             read = client.read_u8() => assert!(read.is_err()),
         }
     }

@@ -1,8 +1,9 @@
 //! Shares of the process's limit of open files.
 //!
-//! A server whose log can't open a file must stop. So a quarter of the limit is kept from ordinary clients:
+//! A server whose log can't open a file must stop. So a part of the limit, mostly a quarter, is kept from ordinary
+//! clients:
 //!
-//! | kept for | eighths | at a limit of 1,024 |
+//! | kept for | eighths of that part | at a limit of 1,024 |
 //! |---|---|---|
 //! | the probes of checks | 4 | 192 |
 //! | probes that other servers ask for | 1 | 48 |
@@ -66,8 +67,17 @@ impl OpenFiles {
     ///
     /// # Errors
     /// It is, and must be closed.
-    pub fn check_socket(self, Descriptor(number): Descriptor) -> io::Result<()> {
-        if number < self.limit - self.kept() / 8 {
+    pub fn check_socket(self, descriptor: Descriptor) -> io::Result<()> {
+        self.check_leaves(descriptor, self.kept() / 8)
+    }
+
+    /// Does the same for a socket that a client's request opens, such as one to a recursor. It leaves some to the peers.
+    pub fn check_socket_for_client(self, descriptor: Descriptor) -> io::Result<()> {
+        self.check_leaves(descriptor, self.kept() / 4)
+    }
+
+    fn check_leaves(self, Descriptor(number): Descriptor, left: usize) -> io::Result<()> {
+        if number < self.limit - left {
             return Ok(());
         }
         Err(io::Error::other(format!(
@@ -104,6 +114,7 @@ mod tests {
             let taken =
                 files.for_clients() + files.for_renewals() + files.for_probes() + files.for_probes() / 4;
             assert!(files.check_socket(Descriptor(taken + 3)).is_ok(), "{limit}");
+            assert!(files.check_socket_for_client(Descriptor(taken + 3)).is_err(), "{limit}");
             assert!(files.check_socket(Descriptor(limit - 4)).is_err(), "{limit}");
         }
         let for_clients = [1_024, 4_096, 1 << 20].map(|limit| OpenFiles::with_limit(limit).for_clients());

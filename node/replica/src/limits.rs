@@ -65,7 +65,7 @@ pub const FLUSHES_KEPT_MAX: usize = 4_096;
 pub const CONDITION_BYTES_MAX: usize = 4 << 10;
 /// Readers that may wait for a read index. Each is a request that occupies a connection.
 pub const READERS_WAITING_MAX: usize = 65_536;
-/// Concurrent probes, in at most a quarter of the process's open files. Each occupies a connection. With the default
+/// Concurrent probes, within their share of the process's open files. Each occupies a connection. With the default
 /// timeout and interval of 10 s, so many checks may hang before another one is late.
 pub const PROBE_RUNS_MAX: usize = 4_096;
 /// Concurrent requests to other servers for a second probe after a failed one. Each takes as long as a probe.

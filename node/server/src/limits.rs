@@ -49,8 +49,8 @@ pub const CLIENTS_KNOWN_MAX: usize = 65_536;
 /// Connections that an address gets on the HTTP ports beyond its limit. They serve only the requests that are
 /// never refused, such as the renewal of a host's lease.
 pub const RESERVE_CONNECTIONS_MAX: u32 = 16;
-/// Connections of all addresses together that are accepted for the same requests, although the server's memory
-/// has no room for them. An address gets at most half of those that the others leave.
+/// Connections of all addresses together that are accepted for the same requests, although the server has no
+/// memory or no open file for them. An address gets at most half of those that the others leave.
 pub const RENEWAL_CONNECTIONS_MAX: usize = 256;
 /// One in this many of a port's connections is kept for addresses that have few.
 pub const KEPT_CONNECTIONS_PARTS: usize = 32;

@@ -71,11 +71,12 @@ use spine_replica::{
 };
 use tokio::sync::{mpsc, watch};
 
+#[doc(hidden)]
+pub use self::clients::gate;
 pub use self::socket::SocketError;
 use self::{
     certificates::Certificates,
-    clients::{ClientConnections, ClientMemory},
-    dns::ConnectionLimits,
+    clients::gate::{ConnectionGate, Reserves},
     handshakes::Handshakes,
     identity::RunningIdentity,
     in_process::{PipeConnector, PipeListener},
@@ -544,9 +545,8 @@ impl Ports<'_> {
         let Self { listeners, pipes, routers, dns, enrollment, described } = self;
         let http = routers.http(wait_status, described);
         let grpc = routers.grpc(wait_status, enrollment);
-        let clients = ClientConnections::new(config.client_limits.connections);
+        let gate = ConnectionGate::of_server(config.client_limits.connections, memory.clone());
         let unsent = Arc::new(UnsentResponses::within(UNSENT_BYTES_MAX, memory.clone()));
-        let memory = ClientMemory::new(memory.clone());
         let handshakes = Handshakes::default();
         let ports = [
             ("http", listeners.http, Protocol::Http1, &http),
@@ -563,22 +563,15 @@ impl Ports<'_> {
                 listener: listener?,
                 protocol,
                 router: router.clone(),
-                connections_max: config.connections_max,
-                clients: clients.clone(),
+                gate: gate.for_port(config.connections_max, protocol.reserves()),
                 unsent: unsent.clone(),
                 handshakes: handshakes.clone(),
-                memory: memory.clone(),
                 metrics: metrics.clone(),
             };
             Some(port.serve(stop.clone()))
         });
         let dns = listeners.dns.map(|listener| {
-            let limits = ConnectionLimits {
-                connections_max: config.connections_max,
-                clients: clients.clone(),
-                memory: memory.clone(),
-            };
-            dns::serve(listener, dns.clone(), limits, stop)
+            dns::serve(listener, dns.clone(), gate.for_port(config.connections_max, Reserves::None), stop)
         });
         ports.chain(dns).collect()
     }

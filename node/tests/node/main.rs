@@ -10,6 +10,7 @@ mod founding;
 mod help;
 mod host;
 mod large;
+mod open_files;
 mod operate;
 mod plain_text;
 mod process;

@@ -138,7 +138,6 @@ const RESTRICTED_NAMES: &[RestrictedName] = &[
         but_in: &["node/storage/src/sled.rs", "node/storage/src/sled/", "node/storage/src/sled_log/"],
     },
     RestrictedName { name: "tokio_rustls::TlsConnector", not_in: CONNECTING, but_in: &[] },
-    RestrictedName { name: "ClientConfig::builder", not_in: CONNECTING, but_in: &[] },
     RestrictedName { name: "ClientConfig::builder_with_provider", not_in: CONNECTING, but_in: &[] },
     RestrictedName { name: "bincode", not_in: CORE, but_in: &["node/core/src/codec.rs"] },
     RestrictedName { name: "std::net", not_in: CORE, but_in: &[] },

@@ -100,7 +100,7 @@ async fn ask_over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
     };
     let socket = UdpSocket::bind(any).await?;
-    OpenFiles::of_process().check_socket(Descriptor::of(&socket))?;
+    OpenFiles::of_process().check_socket_for_client(Descriptor::of(&socket))?;
     socket.connect(server).await?;
     socket.send(question).await?;
     let mut response = vec![0; MESSAGE_BYTES_MAX];

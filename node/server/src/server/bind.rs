@@ -11,7 +11,7 @@ use std::{
 
 use async_trait::async_trait;
 use futures::future::select_all;
-use spine_replica::world::net::{Listener, Stream};
+use spine_net::{Accepted, Listener, Stream};
 
 use super::ServeError;
 use crate::config::{Endpoint, HostPort};
@@ -84,10 +84,14 @@ impl PortListener {
 #[async_trait]
 impl Listener for PortListener {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
+        self.accept_socket().await.map(|accepted| (accepted.stream, accepted.peer))
+    }
+
+    async fn accept_socket(&self) -> io::Result<Accepted> {
         let count = self.listeners.len();
         let first = self.turn.load(Ordering::Relaxed);
         let in_turn = self.listeners.iter().cycle().skip(first).take(count);
-        let (accepted, position, _) = select_all(in_turn.map(|listener| listener.accept())).await;
+        let (accepted, position, _) = select_all(in_turn.map(|listener| listener.accept_socket())).await;
         self.turn.store((first + position + 1) % count, Ordering::Relaxed);
         accepted
     }

@@ -7,11 +7,9 @@
 //!
 //! Heartbeats, repeated registrations and renewals of leases are never refused: without them, a healthy
 //! service would be removed or a lock lost. Other servers use another port, so their requests aren't limited
-//! either. An address that has all its connections gets a few more on the HTTP ports, for these requests
-//! only.
+//! either.
 
-mod connections;
-mod memory;
+pub mod gate;
 mod places;
 mod requests;
 mod usage;
@@ -25,12 +23,7 @@ use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 pub(super) use spine_registry::fair::counted_address;
 
-pub(super) use self::{
-    connections::{Admission, ClientConnection, ClientConnections},
-    memory::{ClientMemory, ConnectionMemory, has_priority},
-    places::Places,
-    requests::{ClientRequests, client_of},
-};
+pub(super) use self::requests::{ClientRequests, client_of, has_priority};
 
 /// Body of a response with a guard that is dropped when the body has been sent, or the client is gone.
 struct GuardedBody<G> {

@@ -28,7 +28,7 @@ use self::recursor::Recursors;
 use super::{
     ServeError,
     bind::{self, PortListener},
-    clients::{ClientConnections, ClientMemory},
+    clients::gate::PortGate,
     datagram::DatagramSocket,
     port::RunningPort,
 };
@@ -96,23 +96,16 @@ pub(super) struct Parts {
     metrics: Arc<Metrics>,
 }
 
-/// Limits of the port's connections.
-pub(super) struct ConnectionLimits {
-    pub(super) memory: ClientMemory,
-    pub(super) connections_max: usize,
-    pub(super) clients: ClientConnections,
-}
-
 /// Answers messages until the stop signal.
 pub(super) fn serve(
     listener: DnsListener,
     port: Arc<Parts>,
-    limits: ConnectionLimits,
+    gate: PortGate,
     stop: &watch::Receiver<bool>,
 ) -> RunningPort {
     let DnsListener { udp, tcp } = listener;
     let udp = join_all(udp.into_iter().map(|socket| udp::serve(port.clone(), socket, stop.clone())));
-    let tcp = tcp::serve(port, Arc::new(tcp), limits, stop.clone());
+    let tcp = tcp::serve(port, Arc::new(tcp), gate, stop.clone());
     RunningPort(tokio::spawn(async {
         tokio::join!(udp, tcp);
     }))

@@ -9,6 +9,7 @@ use std::{
 
 use spine_consul::host::MULTIPLEXED;
 use spine_identity::x509;
+use spine_net::{Accepted, Descriptor, OpenFiles};
 use spine_registry::fair::{Client, counted_address};
 use spine_replica::{
     World,
@@ -194,19 +195,34 @@ impl ClientListener {
 
     /// Accepts the next connection. Nothing has been read from it yet.
     pub(super) async fn accept(&self) -> io::Result<AcceptedConnection> {
-        let (stream, peer, tls) = match self {
-            Self::Tcp(listener) => {
-                let (stream, peer) = listener.accept().await?;
-                (stream, ClientAddress::Address(peer), None)
-            }
-            Self::Tls(listener, PortSecurity { acceptor, plain }) => {
-                let (stream, peer) = listener.accept().await?;
-                (stream, ClientAddress::Address(peer), Some((acceptor.current(), *plain)))
-            }
-            Self::Unix(socket) => (socket.accept().await?, ClientAddress::Unix, None),
-            Self::InProcess(pipes) => (pipes.accept().await, ClientAddress::InProcess, None),
+        let over_tcp = |Accepted { stream, peer, descriptor }, tls| AcceptedConnection {
+            stream,
+            peer: ClientAddress::Address(peer),
+            descriptor,
+            tls,
         };
-        Ok(AcceptedConnection { stream, peer, tls })
+        Ok(match self {
+            Self::Tcp(listener) => over_tcp(listener.accept_socket().await?, None),
+            Self::Tls(listener, PortSecurity { acceptor, plain }) => {
+                over_tcp(listener.accept_socket().await?, Some((acceptor.current(), *plain)))
+            }
+            Self::Unix(socket) => {
+                let stream = socket.accept().await?;
+                let descriptor = Descriptor::of(&stream);
+                OpenFiles::of_process().check_socket(descriptor)?;
+                let descriptor = Some(descriptor);
+                AcceptedConnection {
+                    stream: Box::new(stream),
+                    peer: ClientAddress::Unix,
+                    descriptor,
+                    tls: None,
+                }
+            }
+            Self::InProcess(pipes) => {
+                let stream = pipes.accept().await;
+                AcceptedConnection { stream, peer: ClientAddress::InProcess, descriptor: None, tls: None }
+            }
+        })
     }
 }
 
@@ -215,6 +231,7 @@ pub(super) struct AcceptedConnection {
     stream: Box<dyn Stream>,
     /// Address of the client.
     pub(super) peer: ClientAddress,
+    pub(super) descriptor: Option<Descriptor>,
     tls: Option<(TlsAcceptor, Option<TlsMode>)>,
 }
 

@@ -1,6 +1,6 @@
 //! Memory of a server: the given limit, or that of its process, which it follows.
 
-use std::time::Duration;
+use std::{convert::identity, time::Duration};
 
 use spine_registry::memory::{Budget, MemoryLimit};
 use spine_replica::{Task, node::NodeMemory, world::memory};
@@ -21,12 +21,12 @@ const STARTS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Creates the memory of a server, and the tasks that follow the limit and the size of its process.
 pub(super) fn start(config: &Config, owns_process: bool) -> (NodeMemory, Vec<Task>) {
-    let available = if owns_process { memory::of_process } else { memory::of_embedded_node };
-    let limit = config.memory_limit.unwrap_or_else(available);
+    let share: fn(MemoryLimit) -> MemoryLimit = if owns_process { identity } else { memory::embedded_share };
+    let of_process = memory::of_process();
+    let limit = config.memory_limit.unwrap_or_else(|| share(of_process));
     if limit < MemoryLimit::LEAST {
         tracing::warn!(%limit, "this server may run out of memory under load: give it at least {}", MemoryLimit::LEAST);
     }
-    let of_process = memory::of_process();
     if limit > of_process {
         tracing::warn!(%limit, %of_process, "--memory-limit is above the memory of this process, which may be killed: lower it");
     }
@@ -34,17 +34,16 @@ pub(super) fn start(config: &Config, owns_process: bool) -> (NodeMemory, Vec<Tas
         tracing::warn!(%limit, "--state-quota-bytes allows a state that doesn't fit into this server's memory: lower it, or leave it out");
     }
     let budget = Budget::new(limit);
-    let following = config.memory_limit.is_none().then(|| Task::spawn(follow(budget.clone(), available)));
+    let following = config.memory_limit.is_none().then(|| Task::spawn(follow(budget.clone(), share)));
     let measuring = owns_process.then(|| Task::spawn(measure(budget.clone())));
     let tasks = following.into_iter().chain(measuring).collect();
     (NodeMemory { budget, ceiling: config.history_ceiling, given: config.given_limits }, tasks)
 }
 
-async fn follow(budget: Budget, available: fn() -> MemoryLimit) {
+async fn follow(budget: Budget, share: fn(MemoryLimit) -> MemoryLimit) {
     loop {
         tokio::time::sleep(READ_EVERY).await;
-        let limit = available();
-        if limit != budget.limit() {
+        if let Some(limit) = memory::read_limit().map(share).filter(|limit| *limit != budget.limit()) {
             tracing::info!(%limit, "the memory of this server has changed");
             budget.set_limit(limit);
         }

@@ -33,7 +33,8 @@ use tower_http::timeout::TimeoutBody;
 use super::{
     authority::AnyAuthority,
     clients::{
-        Admission, ClientConnection, ClientConnections, ClientMemory, ConnectionMemory, Places, has_priority,
+        gate::{Admission, ConnectionPermit, PortGate, Refusal, Reserves},
+        has_priority,
     },
     corked::Corked,
     handshakes::Handshakes,
@@ -41,13 +42,13 @@ use super::{
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     paced::{Paced, Turn},
     refusals::RefusalLog,
-    router::{PortRouter, PortService, no_memory, tls_required},
+    router::{PortRouter, PortService, tls_required},
     unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
 };
 use crate::{
     limits::{
         BODY_PAUSE_MAX, CANCELLED_CALLS_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX,
-        KEPT_CONNECTIONS_PARTS, PING_ANSWER_TIME_MAX, STREAM_ERRORS_MAX,
+        PING_ANSWER_TIME_MAX, STREAM_ERRORS_MAX,
     },
     telemetry::metrics::Metrics,
 };
@@ -66,16 +67,31 @@ pub(super) enum Protocol {
     Etcd,
 }
 
+impl Protocol {
+    pub(super) fn reserves(self) -> Reserves {
+        match self {
+            Self::Http1 => Reserves::All,
+            Self::Http2 | Self::Etcd => Reserves::Shared,
+        }
+    }
+
+    fn refuse(self, request: Request<Incoming>, refusal: &Refusal) -> Response {
+        match self {
+            Self::Http1 => refusal.http_response(),
+            Self::Http2 => refusal.grpc_response(),
+            Self::Etcd => spine_etcd::too_many_requests(&request.map(Body::new)),
+        }
+    }
+}
+
 /// A bound port that doesn't accept connections yet.
 pub(super) struct BoundPort {
     pub(super) name: &'static str,
     pub(super) listener: ClientListener,
     pub(super) protocol: Protocol,
     pub(super) router: PortRouter,
-    pub(super) connections_max: usize,
-    pub(super) clients: ClientConnections,
+    pub(super) gate: PortGate,
     pub(super) unsent: Arc<UnsentResponses>,
-    pub(super) memory: ClientMemory,
     pub(super) handshakes: Handshakes,
     pub(super) metrics: Arc<Metrics>,
 }
@@ -83,8 +99,7 @@ pub(super) struct BoundPort {
 /// Parts that decide about the requests of one connection.
 struct Client {
     router: PortRouter,
-    counted: Arc<ClientConnection>,
-    memory: Arc<ConnectionMemory>,
+    permit: Arc<ConnectionPermit>,
     handshakes: Handshakes,
     refusals: Arc<RefusalLog>,
     metrics: Arc<Metrics>,
@@ -118,7 +133,6 @@ impl BoundPort {
         let protocol = self.protocol;
         let graceful = GracefulShutdown::new();
         let refusals = Arc::new(RefusalLog::new(self.name));
-        let places = Places::new(self.connections_max, self.connections_max / KEPT_CONNECTIONS_PARTS);
         let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -127,24 +141,12 @@ impl BoundPort {
                 Some(_) = connections.join_next() => continue,
                 accepted = self.accept() => accepted,
             };
-            let address = accepted.peer.client();
-            let Some(place) = places.take(&address) else {
-                // Closed at once, so that the client notices. A connection that ends makes room for another
-                // one.
-                self.metrics.connection_refused(self.name);
-                continue;
-            };
-            let counted = match protocol {
-                Protocol::Http1 => self.clients.open_with_reserve(accepted.peer),
-                Protocol::Http2 | Protocol::Etcd => self.clients.open(accepted.peer),
-            };
-            let Some(counted) = counted.map(Arc::new) else {
-                self.metrics.client_refused("connections");
-                continue;
-            };
-            let Some(memory) = self.memory.open(&address).map(Arc::new) else {
-                self.metrics.client_refused("memory");
-                continue;
+            let permit = match self.gate.open(&accepted.peer.client(), accepted.descriptor) {
+                Ok(permit) => Arc::new(permit),
+                Err(closed) => {
+                    closed.count(&self.metrics, self.name);
+                    continue;
+                }
             };
             let open = self.metrics.connection(self.name);
             let peer = accepted.peer;
@@ -153,8 +155,7 @@ impl BoundPort {
             let server = server.clone();
             let client = Client {
                 router: self.router.clone(),
-                counted: counted.clone(),
-                memory: memory.clone(),
+                permit: permit.clone(),
                 handshakes: self.handshakes.clone(),
                 refusals: refusals.clone(),
                 metrics: metrics.clone(),
@@ -163,15 +164,14 @@ impl BoundPort {
             let serve = move |backlog| connection(server, protocol, client, accepted, stop, watcher, backlog);
             let unsent = self.unsent.clone();
             connections.spawn(async move {
-                let _open = (open, place);
+                let _open = open;
                 tokio::select! {
                     biased;
                     served = Backlog::watch(unsent, peer.ip(), serve) => if let Err(reason) = served {
                         metrics.client_refused(reason.limit());
                         tracing::info!(%peer, "closed a connection: {reason}");
                     },
-                    () = counted.wastes_reserve() => metrics.client_refused("connections"),
-                    () = memory.wastes_its_place() => metrics.client_refused("memory"),
+                    refusal = permit.until_evicted() => metrics.client_refused(refusal.limit()),
                 }
             });
         }
@@ -240,7 +240,7 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     backlog: Arc<Backlog>,
 ) {
-    let Client { router, counted, memory, handshakes, refusals, metrics } = client;
+    let Client { router, permit, handshakes, refusals, metrics } = client;
     let peer = accepted.peer;
     let stream = tokio::select! {
         biased;
@@ -287,29 +287,21 @@ async fn connection(
         let backlog = backlog.clone();
         // Clients of etcd's gateway, such as etcd3gw, take each chunk of a watch for one message.
         let reads_chunks = etcd.is_some() && request.version() < Version::HTTP_2;
-        let admission = counted.admit(limited_path(protocol, &request));
-        let reserved = memory.begin_request(&client, limited_path(protocol, &request));
+        let Admission { result, closing } = permit.admit(&client, limited_path(protocol, &request));
         request.extensions_mut().insert(client);
-        let response = match (admission, &reserved) {
-            (Admission::Refuse(excess), _) => {
-                metrics.client_refused(excess.name);
-                Either::Left(future::ok(excess.http_response()))
-            }
-            (_, Err(refusal)) => {
-                metrics.client_refused("memory");
-                Either::Left(future::ok(no_memory(protocol, &request.map(Body::new), refusal)))
-            }
-            (_, Ok(_)) => {
-                of_calls.count_reserved();
-                Either::Right(answer(router, request, protocol))
-            }
+        let response = if let Err(refusal) = &result {
+            metrics.client_refused(refusal.limit());
+            Either::Left(future::ok(protocol.refuse(request, refusal)))
+        } else {
+            of_calls.count_reserved();
+            Either::Right(answer(router, request, protocol))
         };
-        let (counted, is_beyond) = (counted.clone(), memory.is_beyond());
+        let memory = result.ok().flatten();
         response.map_ok(move |mut response| {
-            if counted.closes_after(admission, response.status()) || is_beyond {
+            if closing.follows(response.status()) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            let counted = CountedBody::around(response, backlog).map(|body| body.keeping(reserved.ok()));
+            let counted = CountedBody::around(response, backlog).map(|body| body.keeping(memory));
             if reads_chunks { counted.map(CountedBody::with_whole_chunks) } else { counted }
         })
     });

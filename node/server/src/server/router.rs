@@ -5,17 +5,17 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::{Request, State},
-    http::{StatusCode, header},
+    http::StatusCode,
     response::{IntoResponse, Response},
     routing::get,
 };
 use spine_consul::{ConsulService, StartingServer};
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
-use spine_registry::{Error, Registry, fair::Client, grpc_status::LACKS_QUORUM};
+use spine_registry::{Registry, fair::Client, grpc_status::LACKS_QUORUM};
 use spine_replica::startup::WaitStatus;
 use tokio::sync::SetOnce;
-use tonic::{Status, metadata::MetadataValue};
+use tonic::metadata::MetadataValue;
 use tower::util::Either;
 
 use super::{clients::client_of, port::Protocol};
@@ -127,17 +127,6 @@ pub(super) fn tls_required(protocol: Protocol) -> Router {
         return Router::new().fallback(async |request: Request| spine_etcd::tls_required(&request));
     }
     Router::new().fallback(async || -> Response { spine_native::tls_required().into_http() })
-}
-
-/// Response to a request for which the server has no memory.
-pub(super) fn no_memory(protocol: Protocol, request: &Request, refusal: &Error) -> Response {
-    match protocol {
-        Protocol::Http1 => {
-            (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "1")], refusal.to_string()).into_response()
-        }
-        Protocol::Http2 => Status::from(refusal.clone()).into_http(),
-        Protocol::Etcd => spine_etcd::too_many_requests(request),
-    }
 }
 
 /// Response of a server that isn't ready yet, with the reason.

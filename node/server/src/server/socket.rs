@@ -8,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use spine_replica::world::net::Stream;
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 /// Access for the owner and the group, as for a database's socket.
@@ -74,9 +73,8 @@ impl SocketFile {
     }
 
     /// Accepts the next connection.
-    pub(super) async fn accept(&self) -> io::Result<Box<dyn Stream>> {
-        let (stream, _) = self.listener.accept().await?;
-        Ok(Box::new(stream))
+    pub(super) async fn accept(&self) -> io::Result<UnixStream> {
+        Ok(self.listener.accept().await?.0)
     }
 }
 

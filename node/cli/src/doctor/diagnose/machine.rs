@@ -178,7 +178,8 @@ pub(super) fn open_files(facts: &ClusterFacts) -> Vec<Finding> {
             continue;
         };
         greatest = greatest.max(files.open);
-        if files.limit < FILES_MIN || files.open > files.limit / 5 * 4 {
+        // Clients are refused from three quarters of the limit on.
+        if files.limit < FILES_MIN || files.open > files.limit / 5 * 3 {
             let measured = format!("{} of {}", files.open, files.limit);
             let remedy = "raise the hard limit (LimitNOFILE=, ulimit -Hn): each connection is an open file";
             findings.push(Finding::warn(CHECK, name, measured, remedy));

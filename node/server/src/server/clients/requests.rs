@@ -14,7 +14,11 @@ use spine_consul::host::{FOLLOW, path};
 use spine_core::Dialect;
 use spine_registry::{Registry, access::Sender, client_address, excess::Excess, fair::Client};
 
-use super::{ClientConnection, ClientConnections, GuardedBody, usage::ClientUsage};
+use super::{
+    GuardedBody,
+    places::{Place, Places},
+    usage::ClientUsage,
+};
 use crate::{
     config::ClientLimits,
     limits::HOST_QUERIES_MAX,
@@ -22,10 +26,9 @@ use crate::{
 };
 
 /// Paths of the calls that a host agent makes on its own behalf, and that wait for nothing.
-pub(super) const HOST_CALLS: [&str; 5] =
-    [path::REGISTER, path::LEASE, path::SHUTDOWN, path::SERVERS, path::REPORT];
+const HOST_CALLS: [&str; 5] = [path::REGISTER, path::LEASE, path::SHUTDOWN, path::SERVERS, path::REPORT];
 /// Paths of its blocking queries. Anybody may ask them, so an address has only a few exempt ones.
-pub(super) const HOST_QUERIES: [&str; 2] = [path::STATE, path::CHECKS];
+const HOST_QUERIES: [&str; 2] = [path::STATE, path::CHECKS];
 
 /// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as
 /// heartbeats, renewals of leases and sessions, and what monitoring asks.
@@ -49,8 +52,18 @@ const EXEMPT: [&str; 16] = [
 ];
 
 /// True if no limit for clients refuses the requests to a path.
-pub(super) fn is_exempt(path: &str) -> bool {
+fn is_exempt(path: &str) -> bool {
     HOST_CALLS.contains(&path) || EXEMPT.iter().any(|exempt| path.starts_with(exempt))
+}
+
+/// True for the requests that a host's agent makes on its own behalf.
+pub(super) fn is_of_host(path: &str) -> bool {
+    HOST_CALLS.contains(&path) || HOST_QUERIES.contains(&path)
+}
+
+/// True for renewals, and for the requests by which an agent learns of its host.
+pub(in crate::server) fn has_priority(path: &str) -> bool {
+    is_exempt(path) || is_of_host(path)
 }
 
 /// True for the blocking queries of a host agent, and for its stream of the servers.
@@ -65,7 +78,7 @@ pub(in crate::server) struct ClientRequests {
     limits: ClientLimits,
     usage: Arc<Mutex<ClientUsage>>,
     /// Exempt blocking queries of hosts. They are counted by address, like connections.
-    host_queries: ClientConnections,
+    host_queries: Places,
     handles: ServerHandles,
 }
 
@@ -93,7 +106,7 @@ impl ClientRequests {
         Self {
             limits,
             usage: Arc::new(Mutex::new(ClientUsage::new(limits))),
-            host_queries: ClientConnections::new(Some(HOST_QUERIES_MAX)),
+            host_queries: Places::for_each_client(HOST_QUERIES_MAX),
             handles: handles.clone(),
         }
     }
@@ -114,7 +127,7 @@ impl ClientRequests {
 
 impl LimitedDialect {
     /// Takes one of the exempt places for a blocking query of a host. `None` if the request counts as usual.
-    fn begin_host_query(&self, request: &Request) -> Option<ClientConnection> {
+    fn begin_host_query(&self, request: &Request) -> Option<Place> {
         // Only agents follow the feed on an HTTP port.
         let is_feed =
             self.dialect == Dialect::Consul && request.uri().path() == spine_native::internal::feed::FOLLOW;
@@ -122,7 +135,7 @@ impl LimitedDialect {
             return None;
         }
         let ConnectInfo(address) = request.extensions().get::<ConnectInfo<SocketAddr>>()?;
-        self.requests.host_queries.open(ClientAddress::Address(*address))
+        self.requests.host_queries.take(&ClientAddress::Address(*address).client())
     }
 
     /// Counts a request. `None` if it is exempt.

@@ -96,7 +96,7 @@ async fn ask_in_datagram(recursor: SocketAddr, question: &[u8]) -> io::Result<Ve
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     };
     let socket = UdpSocket::bind::<SocketAddr>(any).await?;
-    OpenFiles::of_process().check_socket(Descriptor::of(&socket))?;
+    OpenFiles::of_process().check_socket_for_client(Descriptor::of(&socket))?;
     // Only its messages arrive then.
     socket.connect(recursor).await?;
     socket.send(question).await?;

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use spine_dns::{Reply, Transport, limits::DNS_IDLE_MAX};
-use spine_replica::world::net::{Listener, Stream};
+use spine_net::{Accepted, Listener, Stream};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::watch,
@@ -11,8 +11,8 @@ use tokio::{
     time::timeout,
 };
 
-use super::{ConnectionLimits, Parts};
-use crate::server::{listen::ClientAddress, port::stopped};
+use super::Parts;
+use crate::server::{clients::gate::PortGate, listen::ClientAddress, port::stopped};
 
 /// Pause after a failed accept. The usual cause is a lack of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) async fn serve(
     port: Arc<Parts>,
     listener: Arc<dyn Listener>,
-    limits: ConnectionLimits,
+    gate: PortGate,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut connections = JoinSet::new();
@@ -30,9 +30,9 @@ pub(super) async fn serve(
             biased;
             () = stopped(&mut stop) => break,
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = listener.accept_socket() => accepted,
         };
-        let (stream, client) = match accepted {
+        let Accepted { stream, peer: client, descriptor } = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(port = "dns", %error, "can't accept a connection");
@@ -40,23 +40,17 @@ pub(super) async fn serve(
                 continue;
             }
         };
-        if connections.len() >= limits.connections_max {
-            port.metrics.connection_refused("dns");
-            continue;
-        }
-        let Some(counted) = limits.clients.open(ClientAddress::Address(client)) else {
-            port.metrics.client_refused("connections");
-            continue;
-        };
-        let Some(memory) = limits.memory.open_without_renewals(&ClientAddress::Address(client).client())
-        else {
-            port.metrics.client_refused("memory");
-            continue;
+        let permit = match gate.open(&ClientAddress::Address(client).client(), descriptor) {
+            Ok(permit) => permit,
+            Err(closed) => {
+                closed.count(&port.metrics, "dns");
+                continue;
+            }
         };
         let port = port.clone();
         let stop = stop.clone();
         connections.spawn(async move {
-            let _open = (port.metrics.connection("dns"), counted, memory);
+            let _open = (port.metrics.connection("dns"), permit);
             answer_all(&port, stream, client, stop).await;
         });
     }

@@ -103,7 +103,7 @@ pub const SERIES: &[Row] = &[
     row("spine_connections_refused_total", "Connections closed at once because too many were open, by port"),
     row(
         "spine_client_refusals_total",
-        "Requests and connections refused because one client had reached its limit, by limit",
+        "Requests and connections refused at a limit of their client or of the server, by limit",
     ),
     row(
         "spine_busiest_client_work_ratio",

@@ -9,6 +9,7 @@ use object_store::{
 use reqwest::{NoProxy, Proxy};
 use spine_net::{Authorities, ClientTls};
 
+use super::is_true;
 use crate::outgoing;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -62,10 +63,12 @@ fn tls(options: &ClientOptions) -> Result<ClientTls, Failure> {
     let has_none = is_set(options, Key::NoSystemCertificates);
     let authorities = if has_none { Authorities::none() } else { Authorities::of_machine() };
     let has_proxy = options.get_config_value(&Key::ProxyUrl).is_some();
-    Ok(ClientTls::trusting(match options.get_config_value(&Key::ProxyCaCertificate).filter(|_| has_proxy) {
-        Some(of_proxy) => authorities.with_pem(of_proxy.as_bytes())?,
-        None => authorities,
-    }))
+    Ok(ClientTls::trusting(
+        match options.get_config_value(&Key::ProxyCaCertificate).filter(|pem| has_proxy && !pem.is_empty()) {
+            Some(of_proxy) => authorities.with_pem(of_proxy.as_bytes())?,
+            None => authorities,
+        },
+    ))
 }
 
 fn is_set(options: &ClientOptions, key: Key) -> bool {

@@ -1,0 +1,123 @@
+use std::iter;
+
+use spine_registry::memory::MemoryLimit;
+
+use super::*;
+
+const READ: &str = "/v1/kv/a";
+const RENEWAL: &str = "/v1/session/renew/a";
+const HOST_RENEWAL: &str = "/v1/spine/host/lease";
+
+fn address(host: u8) -> Client {
+    Client::Address([10, 0, 0, host].into())
+}
+
+fn many_files() -> OpenFiles {
+    OpenFiles::with_limit(1 << 20)
+}
+
+fn port(gate: ConnectionGate, reserves: Reserves) -> PortGate {
+    Arc::new(gate).for_port(usize::MAX, reserves)
+}
+
+fn with_little_memory() -> PortGate {
+    let budget = Some(Budget::new(MemoryLimit::LEAST));
+    port(ConnectionGate { budget, ..ConnectionGate::new(None, many_files) }, Reserves::All)
+}
+
+fn flood(port: &PortGate, client: &Client) -> Vec<ConnectionPermit> {
+    iter::from_fn(|| port.open(client, None).ok()).collect()
+}
+
+fn in_reserve(permits: &[ConnectionPermit]) -> usize {
+    permits.iter().filter(|permit| permit.state.lock().is_in_reserve()).count()
+}
+
+/// Name of the limit that refuses a request, and the fate of its connection.
+fn treatment(permit: &ConnectionPermit, path: &str) -> (Option<&'static str>, Closing) {
+    let Admission { result, closing } = permit.admit(&permit.client, path);
+    (result.err().map(|refusal| refusal.limit()), closing)
+}
+
+#[test]
+fn an_address_beyond_its_limit_gets_a_few_connections_for_renewals() {
+    let gate = || ConnectionGate::new(Some(2), many_files);
+    assert_eq!(flood(&port(gate(), Reserves::Shared), &address(1)).len(), 2);
+    let port = port(gate(), Reserves::All);
+    let mut open = flood(&port, &address(1));
+    assert_eq!((open.len(), in_reserve(&open)), (18, RESERVE_CONNECTIONS_MAX as usize));
+    assert_eq!(treatment(&port.open(&address(2), None).unwrap(), READ), (None, Closing::Never));
+    let reserve = open.pop().unwrap();
+    assert_eq!(
+        [READ, RENEWAL, HOST_RENEWAL].map(|path| treatment(&reserve, path)),
+        [(Some("connections"), Closing::Always), (None, Closing::Always), (None, Closing::OnError)]
+    );
+    open.clear();
+    assert_eq!(treatment(&reserve, READ), (None, Closing::Never));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_stays_in_a_reserve_only_while_it_brings_renewals() {
+    let port = port(ConnectionGate::new(Some(1), many_files), Reserves::All);
+    let ordinary = port.open(&address(1), None).unwrap();
+    for (path, expected) in [(READ, RESERVE_SILENCE_MAX), (HOST_RENEWAL, HEAD_TIME_MAX)] {
+        let reserve = port.open(&address(1), None).unwrap();
+        treatment(&reserve, path);
+        let began = Instant::now();
+        reserve.until_evicted().await;
+        assert_eq!(began.elapsed(), expected);
+    }
+    tokio::time::timeout(9 * HEAD_TIME_MAX, ordinary.until_evicted()).await.unwrap_err();
+}
+
+#[test]
+fn without_memory_a_few_more_connections_serve_renewals_and_nothing_else() {
+    let port = with_little_memory();
+    let mut open = flood(&port, &Client::Local);
+    assert_eq!(in_reserve(&open), RENEWAL_CONNECTIONS_MAX);
+    let reserve = open.pop().unwrap();
+    let Err(Refusal::Shortage(_, refusal)) = reserve.admit(&Client::Local, READ).result else {
+        panic!("it has room")
+    };
+    assert!(refusal.to_string().contains("connections for this server's --memory-limit"), "{refusal}");
+    assert_eq!(treatment(&reserve, RENEWAL), (None, Closing::Always));
+    assert_eq!(treatment(&open[0], READ), (None, Closing::Never));
+    open.clear();
+    assert_eq!(treatment(&reserve, READ), (None, Closing::Never));
+}
+
+#[test]
+fn a_flood_of_connections_and_requests_leaves_memory_and_reserve_places_to_others() {
+    let port = with_little_memory();
+    let flooding = flood(&port, &address(1));
+    assert_eq!(in_reserve(&flooding), RENEWAL_CONNECTIONS_MAX / 2);
+    let _requests: Vec<_> = iter::from_fn(|| flooding[0].admit(&address(1), READ).result.ok()).collect();
+    let others = flood(&port, &address(2));
+    assert_eq!(in_reserve(&others), RENEWAL_CONNECTIONS_MAX / 4);
+    assert_eq!(treatment(&others[0], READ), (None, Closing::Never));
+}
+
+#[test]
+fn a_flood_leaves_open_files_to_other_addresses_and_to_everything_else() {
+    let port = port(ConnectionGate::new(None, || OpenFiles::with_limit(1_024)), Reserves::All);
+    let mut open = Vec::new();
+    let counts = [1, 2, 3].map(|host| {
+        let before = open.len();
+        while let Ok(permit) = port.open(&address(host), Some(Descriptor(open.len() - in_reserve(&open)))) {
+            open.push(permit);
+        }
+        let reserve = in_reserve(&open[before..]);
+        (open.len() - before - reserve, reserve)
+    });
+    assert_eq!(counts, [(620, 24), (10, 12), (5, 6)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_with_a_kept_file_is_closed_once_its_client_can_get_another() {
+    let port = port(ConnectionGate::new(None, many_files), Reserves::All);
+    let reserve = port.open(&address(1), Some(Descriptor(many_files().for_clients()))).unwrap();
+    assert_eq!([READ, HOST_RENEWAL].map(|path| treatment(&reserve, path).0), [Some("open_files"), None]);
+    let began = Instant::now();
+    reserve.until_evicted().await;
+    assert_eq!(began.elapsed(), RESERVE_SILENCE_MAX);
+}
