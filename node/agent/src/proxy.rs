@@ -22,7 +22,7 @@ use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use spine_consul::{
     AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE,
-    host::RIGHTS,
+    host::{ERROR_CODE, RIGHTS},
     instances::listed_service,
     offer::{self, HostWrite},
 };
@@ -47,10 +47,11 @@ use super::{
 };
 use crate::limits::AGENT_REQUEST_BYTES_MAX;
 
-/// Headers of one connection, which aren't passed on. The body's length is set anew. `RIGHTS` is between the
-/// agent and a server: a client must not choose the question.
-const OF_CONNECTION: [HeaderName; 9] = [
+/// Headers of one connection, which aren't passed on. The body's length is set anew. The first two are between
+/// the agent and a server: a client must not choose the question about rights.
+const OF_CONNECTION: [HeaderName; 10] = [
     RIGHTS,
+    ERROR_CODE,
     header::CONNECTION,
     header::TRANSFER_ENCODING,
     header::CONTENT_LENGTH,

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use spine_consul::host::{NO_COPY, NO_DATACENTER, RIGHTS, ServerEntry, Statement};
+use spine_consul::host::{ERROR_CODE, ErrorCode, NO_COPY, NO_DATACENTER, RIGHTS, ServerEntry, Statement};
 use spine_core::NodeName;
 use tokio::{
     sync::{Notify, watch},
@@ -194,6 +194,17 @@ impl Answer {
         // The text may come from the leader, which knows more. Servers before release 0.6.0 have only that.
         self.body.starts_with(b"ACL not found") && !target.starts_with("/v1/acl/login")
             || self.statement().is_some_and(|statement| statement.has_ended)
+    }
+
+    /// Code of the error, if the server has sent one.
+    pub(super) fn error_code(&self) -> Option<ErrorCode> {
+        serde_json::from_slice(self.headers.get(ERROR_CODE)?.as_bytes()).ok()
+    }
+
+    /// True if the server has too much work. A cluster that is full answers with the same status, and another code.
+    fn is_busy(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+            && self.error_code().is_none_or(|it| it.code == "overloaded")
     }
 
     /// Statement of the server about the request's credential.
@@ -519,9 +530,7 @@ impl Servers {
         let is_own = matches!(request.lane, Lane::Agent | Lane::Background);
         match &outcome {
             Ok(Reply::Whole(answer)) if answer.has_no_leader() => self.expect_load(),
-            Ok(Reply::Whole(answer)) if is_own && answer.status == StatusCode::TOO_MANY_REQUESTS => {
-                self.record_busy();
-            }
+            Ok(Reply::Whole(answer)) if is_own && answer.is_busy() => self.record_busy(),
             Ok(_) | Err(_) => {}
         }
         let is_late = outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late);

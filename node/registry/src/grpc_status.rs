@@ -57,6 +57,24 @@ impl From<Error> for Status {
     }
 }
 
+/// Number of an error's gRPC status, and its row. With these and its text, an agent gives the status that a server would.
+#[doc(hidden)]
+pub fn describe(error: &Error) -> (i32, RejectionRow) {
+    (code(error).into(), row(error))
+}
+
+/// Rebuilds the status of a call that wrote nothing, from what [`describe`] has given at a server. `None` if the texts aren't a row's.
+#[doc(hidden)]
+pub fn rebuild(status: i32, text: String, code: &str, remedy: &str, retry: bool) -> Option<Status> {
+    let mut status = Status::new(status.into(), text);
+    let metadata = status.metadata_mut();
+    for (name, value) in [(CODE, code), (REMEDY, remedy), (RETRY, &retry.to_string()), (OUTCOME, NOT_APPLIED)]
+    {
+        metadata.insert(name, value.parse().ok()?);
+    }
+    Some(status)
+}
+
 impl From<PlaceFailure> for Status {
     fn from(failure: PlaceFailure) -> Self {
         match failure {

@@ -1,11 +1,14 @@
 //! Failures of the host's changes as statuses of the native API.
 
 use http::StatusCode;
-use spine_consul::offer::{HostWrite, InvalidOffer};
+use spine_consul::{
+    host::ErrorCode,
+    offer::{HostWrite, InvalidOffer},
+};
 use spine_core::{Rejection, access::Reason};
 use spine_registry::{
     Error,
-    grpc_status::{not_ready, of_refusal},
+    grpc_status::{not_ready, of_refusal, rebuild},
 };
 use tonic::Status;
 
@@ -57,12 +60,20 @@ pub(super) fn of_own(refusal: &OwnRefusal) -> Status {
     Error::from(rejection).into()
 }
 
-/// Servers answer the agent in Consul's API. The status and the kind of the change decide, and the text is kept.
+/// Servers answer the agent in Consul's API, whose text is kept.
 fn of_answer(write: &HostWrite, answer: &Answer, token: Option<&Token>) -> Status {
     let text = answer.text();
     if answer.headers.contains_key(X_SPINE_OUTCOME) {
         return Error::Unknown(text.trim_start_matches("outcome unknown: ").into()).into();
     }
+    let stated = answer.error_code().and_then(|ErrorCode { code, grpc_status, remedy, retry }| {
+        rebuild(grpc_status, text.clone(), &code, &remedy, retry)
+    });
+    stated.unwrap_or_else(|| guessed(write, answer, text, token))
+}
+
+/// Status for an answer without a code. Its status of HTTP and the kind of the change decide.
+fn guessed(write: &HostWrite, answer: &Answer, text: String, token: Option<&Token>) -> Status {
     let instance = match write {
         HostWrite::Check(check) => check.definition.service.as_ref(),
         HostWrite::EndMaintenance { service, .. } => service.as_ref(),

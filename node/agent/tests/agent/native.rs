@@ -16,13 +16,16 @@ use spine_core::{
 };
 use spine_fixtures::{registrations::write_back, wait};
 use spine_grant::{Caveats, NewGrant, Restrictions, SigningKey, issue};
+use spine_server::config::Options;
 use tokio::net::TcpListener;
 
 use crate::{
     log::Warnings,
     ownership::{define, node_token},
     site::{HOST_ADDRESS, Site, code},
-    support::{PATIENCE, REGISTER, ask, governed_server, http, put, read_until, server, web_token},
+    support::{
+        PATIENCE, REGISTER, ask, dev_server, governed_server, http, put, read_until, server, web_token,
+    },
 };
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -271,7 +274,7 @@ async fn a_native_call_needs_its_own_token() {
 
     for (client, service, expected) in [
         (&site.local, "web", "no_credential"),
-        (&owner, "db", "no_rule"),
+        (&owner, "db", "denied"),
         (&with("unknown"), "web", "unknown_credential"),
     ] {
         assert_eq!(code(client.catalog.register(Registration::new(service, "", 80)).await), expected);
@@ -481,4 +484,29 @@ async fn a_call_right_after_a_change_through_the_agent_goes_where_its_row_is() {
         catalog.register(Registration::new("db", "192.0.2.1", 1).id("db").node("web7")).await.unwrap();
         assert!(catalog.deregister(None, "db").await.unwrap());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_cluster_has_the_same_code_through_an_agent() {
+    let options =
+        Options { state_quota_bytes: Some(spine_core::limits::STATE_QUOTA_MIN), ..Options::default() };
+    let site = Site::around(dev_server(options).await, tempfile::tempdir().unwrap(), &[]).await;
+    let large = "x".repeat(512 << 10);
+    for number in 0.. {
+        if ask(http(&site.server), &format!("PUT /v1/kv/{number}"), &large).await.status == 429 {
+            break;
+        }
+    }
+    // Registrations have a reserve beyond the quota.
+    let filling = (0..60).fold(web("10.0.0.1"), |it, key| it.meta(&format!("k{key}"), &large[..512]));
+    for number in 0.. {
+        if site.direct.catalog.register(filling.clone().id(&format!("web{number}"))).await.is_err() {
+            break;
+        }
+    }
+    for client in [&site.direct, &site.local] {
+        assert_eq!(code(client.catalog.register(web("")).await), "quota_exceeded");
+    }
+    let response = ask(site.agent.http.unwrap(), &format!("PUT {REGISTER}"), r#"{"Name": "db"}"#).await;
+    assert_eq!((response.status, response.header("x-spine-error-code")), (429, None));
 }

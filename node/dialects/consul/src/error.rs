@@ -14,12 +14,13 @@ use spine_core::{
     link::LinkRejection,
 };
 use spine_model::catalog::InvalidDefinition;
-use spine_registry::{objects::ObjectError, registry};
+use spine_registry::{grpc_status, objects::ObjectError, registry};
 
 use super::{
     datacenter::{NO_COPY, NO_DATACENTER},
     filter::FilterError,
     forbidden,
+    host::ErrorCode,
     reply::Reply,
 };
 
@@ -303,6 +304,21 @@ impl Failure {
             Self::Refused(rejection) => rejection_status(rejection),
             Self::Registry(error) => registry_status(error),
         }
+    }
+
+    /// Value of the header [`ERROR_CODE`](crate::host::ERROR_CODE). `None` if only Consul's API has this failure, or its
+    /// status says as much.
+    pub(crate) fn error_code(&self) -> Option<HeaderValue> {
+        let error = match self {
+            Self::Registry(error) => error.clone(),
+            Self::Refused(rejection) => rejection.clone().into(),
+            Self::Forbidden(refusal) => Rejection::Forbidden(refusal.clone()).into(),
+            _ => return None,
+        };
+        let (grpc_status, row) = grpc_status::describe(&error);
+        let code =
+            ErrorCode { code: row.code.into(), grpc_status, remedy: row.remedy.into(), retry: row.retry };
+        HeaderValue::from_bytes(&serde_json::to_vec(&code).ok()?).ok()
     }
 
     /// Response for this failure.

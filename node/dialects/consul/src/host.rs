@@ -20,6 +20,20 @@ use spine_registry::pace::{self, Pace};
 pub use self::timing::{ProgramCredential, RowAge, RowTiming, TimingRequest, TimingResponse};
 use crate::duration::GoDuration;
 
+/// Error as the native API reports it. The status of HTTP says too little: a full state and an overload both have 429.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ErrorCode {
+    /// Code in the table of errors, such as `quota_exceeded`.
+    pub code: String,
+    /// Number of the gRPC status.
+    pub grpc_status: i32,
+    /// Advice for the client.
+    pub remedy: String,
+    /// True if the same request may succeed later.
+    pub retry: bool,
+}
+
 /// Paths of the calls that only agents make.
 pub mod path {
     /// Takes a [`HostRegistration`](super::HostRegistration).
@@ -56,6 +70,9 @@ pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
 /// Header in JSON. In a request it lists the [`Right`]s about which an agent asks, and in the response it is
 /// the server's [`Statement`]. Servers before release 0.6.0 send none.
 pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
+/// Response header in JSON, for an agent's request that has failed: its [`ErrorCode`]. Servers before release 0.7.0 send
+/// none.
+pub const ERROR_CODE: HeaderName = HeaderName::from_static("x-spine-error-code");
 /// Response header of an agent that has answered a repeated report or registration itself.
 pub const ANSWERED_BY: HeaderName = HeaderName::from_static("x-spine-answered-by");
 

@@ -185,7 +185,9 @@ pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<
     let is_gzip_accepted = accepts_gzip(&parts.headers);
     let client = client_of(&dialect, &parts);
     let question = agent::rights::RightsQuestion::of(&parts);
+    let is_from_agent = parts.headers.contains_key(crate::HOST);
     let result = handle(dialect.clone(), parts, body).await;
+    let error_code = result.as_ref().err().filter(|_| is_from_agent).and_then(Failure::error_code);
     let statement = question.and_then(|question| question.answer(&*dialect.registry, &result));
     let reply = result.unwrap_or_else(|failure| forbidden::explained(failure, &*dialect.registry).reply());
     // A list that isn't encoded yet was read a moment ago.
@@ -196,6 +198,9 @@ pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<
     let mut reply = reply.unwrap_or_else(|refusal| Failure::from(refusal).reply());
     if let Some(statement) = statement {
         reply = reply.with(crate::host::RIGHTS, statement);
+    }
+    if let Some(code) = error_code {
+        reply = reply.with(crate::host::ERROR_CODE, code);
     }
     let policy = forbidden::default_policy(&*dialect.registry);
     let reply = reply.with(DEFAULT_ACL_POLICY, HeaderValue::from_static(policy));
