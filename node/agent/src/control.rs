@@ -4,7 +4,10 @@
 use axum::{Json, body::Body, response::IntoResponse};
 use http::{Method, Response, StatusCode, request::Parts};
 use serde_json::json;
-use spine_consul::host::path;
+use spine_consul::{
+    host::path,
+    internal::{AtAgent, Classified, classify},
+};
 use spine_server::{
     config::Secret,
     definitions::{DefinitionError, Definitions},
@@ -22,10 +25,6 @@ use super::{
     sync::{self, Removals},
     tokens::{Token, TokenHash, TokenKind},
 };
-
-/// Calls of `/v1/agent/` that servers answer for their own machine, and everything below them.
-const OF_MACHINE: &[&str] =
-    &["/v1/agent/join", "/v1/agent/force-leave", "/v1/agent/host", "/v1/agent/monitor", "/v1/agent/metrics"];
 
 /// Call that the agent answers itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,11 +61,8 @@ pub(super) fn call(request: &Parts) -> Option<LocalCall> {
     if let Some(kind) = path.strip_prefix("/v1/agent/token/") {
         return Some(of_put(LocalCall::SetToken(TokenKind::parse(kind))));
     }
-    let is_below = |parent: &&&str| {
-        let rest = path.strip_prefix(**parent);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    OF_MACHINE.iter().find(is_below).copied().map(LocalCall::NotSupported)
+    let Classified { class, route, .. } = classify(&request.method, path);
+    (class.at_agent == AtAgent::NotSupported).then(|| LocalCall::NotSupported(route.trim_end_matches('/')))
 }
 
 /// Result of a reload that wasn't refused.
@@ -252,10 +248,12 @@ mod tests {
     fn calls_about_the_machine_stay_here() {
         assert_eq!(local("PUT", "/v1/agent/leave"), Some(LocalCall::Leave));
         assert_eq!(local("GET", "/v1/agent/leave"), Some(LocalCall::NeedsPut));
-        for below in
-            ["/v1/agent/force-leave/s1", "/v1/agent/join/10.0.0.1", "/v1/agent/metrics?format=prometheus"]
-        {
-            assert!(matches!(local("PUT", below), Some(LocalCall::NotSupported(_))), "{below}");
+        for (method, below) in [
+            ("PUT", "/v1/agent/force-leave/s1"),
+            ("PUT", "/v1/agent/join/10.0.0.1"),
+            ("GET", "/v1/agent/metrics?format=prometheus"),
+        ] {
+            assert!(matches!(local(method, below), Some(LocalCall::NotSupported(_))), "{below}");
         }
         for passed_on in
             ["/v1/agent/services", "/v1/agent/self", "/v1/agent/check/pass/leave", "/v1/kv/v1/agent/leave"]

@@ -31,16 +31,6 @@ use super::{host::Host, servers::ServerRequest, tokens::Token};
 /// Path at which an agent shows its [`CopyStatus`].
 pub(super) const STATUS_PATH: &str = "/v1/spine/agent/copy";
 
-/// Beginnings of the paths whose writes change no list of instances. A renewal of the host's lease may, but no
-/// program has asked for it.
-const HARMLESS_WRITES: [&str; 5] = [
-    spine_consul::host::path::DNS,
-    spine_consul::host::path::LEASE,
-    "/v1/kv/",
-    "/hex/v1/kv/",
-    "/v1/session/renew/",
-];
-
 /// Copies of services. The lock is never held while a list is read or encoded.
 #[derive(Default)]
 pub(super) struct Copies(Mutex<Table>);
@@ -97,9 +87,8 @@ impl Copies {
 
     /// `None` if the request can't change a list.
     pub(super) fn begin_write(&self, request: &ServerRequest) -> Option<PassingWrite<'_>> {
-        let is_harmless =
-            request.method.is_safe() || HARMLESS_WRITES.iter().any(|path| request.target.starts_with(path));
-        (!is_harmless).then(|| PassingWrite { copies: self, is_answered: false })
+        let may_change = !request.method.is_safe() && request.route().class.effect.may_change_lookups();
+        may_change.then(|| PassingWrite { copies: self, is_answered: false })
     }
 }
 

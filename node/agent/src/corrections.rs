@@ -29,7 +29,7 @@ pub(super) fn corrected(
     host: &NodeName,
     offers: &Offers,
 ) -> Option<Answer> {
-    let is_about_host = question.is_below(&["/v1/agent/"]);
+    let is_about_host = question.path().starts_with("/v1/agent/");
     let may_show_host = is_about_host || question.is_discovery() && old.text().contains(host.as_str());
     // Another cluster may have a node with this host's name.
     if !may_show_host || old.headers.contains_key(LINK_AGE) {

@@ -176,11 +176,11 @@ impl Connection {
     }
 
     async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
-        if let Err(refusal) = self.permit.admit(&Client::Local, request.uri().path()).result {
+        let class = spine_native::internal::classify(request.uri().path());
+        if let Err(refusal) = self.permit.admit(&Client::Local, class.priority).result {
             return refusal.grpc_response();
         }
         let would_stray = would_stray(request.headers());
-        let may_write = may_change_instances(request.uri().path());
         let mut response = match request.uri().path() {
             REGISTER => self.handle(request, Call::register).await,
             DEREGISTER => self.handle(request, Call::deregister).await,
@@ -198,7 +198,7 @@ impl Connection {
             }
             _ => self.relay.pass(request.map(Body::new)).await,
         };
-        if may_write {
+        if class.effect.may_change_lookups() {
             self.calls.host.servers.copies.table().record_write(Instant::now());
         }
         if would_stray {
@@ -259,31 +259,6 @@ impl Connection {
         }
         response
     }
-}
-
-/// False for the calls that are known to change no list of instances. A new one counts as a write.
-fn may_change_instances(path: &str) -> bool {
-    const HARMLESS_SERVICES: [&str; 10] =
-        ["Audit", "Election", "Events", "Feed", "KV", "Lock", "Queries", "Secrets", "Sessions", "Watch"];
-    const HARMLESS_CALLS: [&str; 13] = [
-        "Catalog/ListNodes",
-        "Catalog/ListServices",
-        "Catalog/MeshInstances",
-        "Catalog/NodeInstances",
-        "Catalog/Resolve",
-        "Catalog/ServiceInstances",
-        "Health/GetHold",
-        "Health/ListChecks",
-        "Lease/Get",
-        "Lease/Grant",
-        "Lease/Renew",
-        "Members/ListMembers",
-        "Members/ServerStatus",
-    ];
-    path.strip_prefix("/spine.v1.").is_some_and(|call| {
-        let service = call.split('/').next().unwrap_or_default();
-        !HARMLESS_SERVICES.contains(&service) && !HARMLESS_CALLS.contains(&call)
-    })
 }
 
 /// True for the Rust client before release 0.6.0, which doesn't name itself. It knows no agents: if it follows

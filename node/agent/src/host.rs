@@ -5,7 +5,11 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use parking_lot::Mutex;
-use spine_consul::{AGENT_TOKEN, HOST, Listeners, offer::Put};
+use spine_consul::{
+    AGENT_TOKEN, HOST, Listeners,
+    internal::{Classified, classify},
+    offer::Put,
+};
 use spine_core::{NodeDefinition, NodeName, WallTime};
 use spine_replica::world::clock::Clock;
 use spine_server::{
@@ -166,6 +170,10 @@ impl ServerRequest {
     /// The same with one of the bodies of [`spine_consul::host`].
     pub(super) fn put_json(path: &str, body: &impl serde::Serialize) -> Self {
         Self::own(Method::PUT, path, serde_json::to_vec(body).expect("the bodies are plain data"))
+    }
+
+    pub(super) fn route(&self) -> Classified<'_> {
+        classify(&self.method, self.target.split('?').next().unwrap_or_default())
     }
 }
 

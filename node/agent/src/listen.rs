@@ -14,6 +14,7 @@ use spine_server::{
     server::{
         gate::{Admission, ConnectionGate, ConnectionPermit, PortGate, Reserves},
         large_head::ExplainedSocket,
+        priority,
         unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
     },
 };
@@ -93,7 +94,7 @@ async fn connection(
     let service = service_fn(move |request: Request<Incoming>| {
         let proxy = proxy.clone();
         let backlog = backlog.clone();
-        let Admission { result, closing } = permit.admit(&Client::Local, request.uri().path());
+        let Admission { result, closing } = permit.admit(&Client::Local, priority::of_http(&request));
         async move {
             let mut response = match result {
                 Ok(_) => proxy.answer(request).await,

@@ -9,6 +9,7 @@ use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use spine_consul::{
     host::LOCKED,
+    internal::{AtAgent, Classified, ResponseSize, classify},
     limits::{WAIT_DEFAULT, WAIT_MAX},
 };
 use spine_registry::internal::link::DOWN_AFTER;
@@ -20,21 +21,6 @@ use super::{
     tokens::{Token, TokenHash},
 };
 
-/// Paths whose responses are kept for the time when no server can be reached. Sessions, access control and
-/// secrets are left out: there, an old response does harm.
-const KEPT: &[&str] = &[
-    "/v1/catalog/",
-    "/v1/health/",
-    "/v1/kv/",
-    "/hex/v1/kv/",
-    "/v1/agent/",
-    "/v1/query/",
-    "/v1/config/",
-    "/v1/discovery-chain/",
-    "/v1/event/list",
-    "/v1/connect/ca/roots",
-    "/v1/coordinate/",
-];
 /// Parameters that don't determine the content of a response.
 const ABOUT_READING: &[&str] = &["index", "hash", "wait", "token", "stale", "cached", "max_stale"];
 
@@ -51,7 +37,7 @@ pub(super) struct Question {
 impl Question {
     /// True if it asks where services are, and how they are. Only such responses are written to disk.
     pub(super) fn is_discovery(&self) -> bool {
-        self.is_below(&["/v1/catalog/", "/v1/health/"]) || self.executes_query()
+        self.route().class.at_agent == AtAgent::KeptOnDisk || self.executes_query()
     }
 
     /// True for the execution of a prepared query.
@@ -63,14 +49,14 @@ impl Question {
         self.content.split('?').next().unwrap_or_default()
     }
 
-    /// True if its path begins with one of these.
-    pub(super) fn is_below(&self, paths: &[&str]) -> bool {
-        paths.iter().any(|start| self.content.starts_with(start))
+    /// Route of a read with this path.
+    pub(super) fn route(&self) -> Classified<'_> {
+        classify(&Method::GET, self.path())
     }
 
     /// Keys that a write with this target and body locks.
     pub(super) fn acquired_keys(&self, body: &[u8]) -> Vec<Vec<u8>> {
-        if !self.is_below(&["/v1/txn"]) {
+        if self.path() != "/v1/txn" {
             return Vec::from_iter(self.values("acquire").next().and_then(|_| self.key()));
         }
         let operations: Vec<serde_json::Value> = serde_json::from_slice(body).unwrap_or_default();
@@ -90,8 +76,8 @@ impl Question {
 
     /// Decoded key or prefix in the path.
     fn key(&self) -> Option<Vec<u8>> {
-        let path = self.path().strip_prefix("/v1/kv/")?;
-        Some(percent_decode_str(path).collect())
+        let Classified { class, rest, .. } = self.route();
+        (class.size == ResponseSize::Keys).then(|| percent_decode_str(rest).collect())
     }
 
     /// Decoded values of a parameter.
@@ -134,7 +120,8 @@ impl Read {
         let seen = value("index").and_then(|index| index.parse().ok()).unwrap_or(0);
         let waits = seen > 0 || value("hash").is_some_and(|hash| !hash.is_empty());
         let asked = value("wait").and_then(duration).filter(|wait| !wait.is_zero());
-        let is_kept = KEPT.iter().any(|kept| path.starts_with(kept) || path == kept.trim_end_matches('/'));
+        let is_kept =
+            matches!(classify(&Method::GET, path).class.at_agent, AtAgent::Kept | AtAgent::KeptOnDisk);
         Self {
             question: Question {
                 content: joined(path, parameters().filter(|part| !ABOUT_READING.contains(&name(part)))),
@@ -162,12 +149,12 @@ impl Read {
             false
         } else if self.accepts_old_locks {
             true
-        } else if self.question.is_below(&["/v1/kv", "/hex/v1/kv"]) {
+        } else if self.question.key().is_some() {
             // A client that has seen something newer may be watching a lock.
             index_of(&kept.headers).is_some_and(|index| index >= self.seen) && !may_show_lock(kept)
         } else {
             // A prepared query may be tied to a session.
-            !self.question.is_below(&["/v1/query"]) || sessions_in(kept).is_none_or(|count| count == 0)
+            self.question.route().route != "/v1/query/" || sessions_in(kept).is_none_or(|count| count == 0)
         }
     }
 
@@ -350,6 +337,16 @@ mod tests {
             let kept =
                 Answer { status: StatusCode::OK, headers: HeaderMap::from_iter(headers), body: body.into() };
             assert_eq!(read(target).may_repeat(&kept), is_repeated, "{target} {body}");
+        }
+    }
+
+    #[test]
+    fn a_lock_is_found_at_both_mounts_of_the_keys() {
+        for taken in ["/v1/kv/a%2Fb?acquire=5e", "/hex/v1/kv/a/b?acquire=5e"] {
+            assert_eq!(read(taken).question.acquired_keys(b""), [b"a/b"], "{taken}");
+        }
+        for shown in ["/v1/kv/a/b", "/hex/v1/kv/a/b", "/hex/v1/kv/a?recurse", "/v1/kv?keys"] {
+            assert!(read(shown).question.shows_key(b"a/b"), "{shown}");
         }
     }
 

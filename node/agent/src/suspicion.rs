@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use spine_consul::internal::ResponseSize;
 use tokio::time::Instant;
 
 use super::{
@@ -22,19 +23,6 @@ use super::{
 };
 use crate::limits;
 
-/// Paths that list a whole table, beside those of keys.
-const TABLES: &[&str] = &[
-    "/v1/acl/policies",
-    "/v1/acl/roles",
-    "/v1/acl/tokens",
-    "/v1/catalog/nodes",
-    "/v1/coordinate/nodes",
-    "/v1/health/state/",
-    "/v1/internal/ui/",
-    "/v1/session/list",
-    "/v1/spine/audit",
-    "/v1/spine/secrets",
-];
 /// Time for which a short list is taken to stay short. It covers the interval of a program that polls.
 const SHORT_FOR: Duration = Duration::from_mins(15);
 /// Further time for a long read, which waits for its turn at a busy server. No other server would get it, and the
@@ -90,7 +78,11 @@ impl Sizes {
 }
 
 fn lists_table(question: &Question) -> bool {
-    question.is_below(TABLES) || question.is_below(&["/v1/kv", "/hex/v1/kv"]) && question.lists_keys()
+    match question.route().class.size {
+        ResponseSize::Item => false,
+        ResponseSize::Table => true,
+        ResponseSize::Keys => question.lists_keys(),
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ pub mod filter;
 pub mod link;
 pub mod maintenance;
 pub mod registration;
+pub mod route;
 pub mod shell;
 pub mod snapshot_upload;
 pub mod transaction;

@@ -38,6 +38,8 @@ mod node_meta;
 mod ops;
 mod paced;
 mod port;
+#[doc(hidden)]
+pub mod priority;
 mod refusals;
 mod router;
 mod settings;

@@ -13,9 +13,6 @@ use tokio::time::Instant;
 
 use super::{call::Call, error::Failure};
 
-/// Beginnings of the routes where an ignored field may have been meant as a protection.
-const PROTECTING_ROUTES: [&str; 2] = ["/v1/acl/", "/v1/connect/intentions"];
-
 /// Time between two warnings about ignored fields on one route.
 const WARNING_PAUSE: Duration = Duration::from_mins(1);
 
@@ -45,7 +42,6 @@ pub(crate) fn decode_intention<T: DeserializeOwned>(call: &Call) -> Result<T, Fa
 pub(crate) fn warn_of_ignored(route: &'static str, ignored: &Ignored) {
     static WARNINGS: Mutex<Warnings> = Mutex::new(Warnings(BTreeMap::new()));
     if !ignored.is_empty()
-        && PROTECTING_ROUTES.iter().any(|start| route.starts_with(*start))
         && WARNINGS.lock().unwrap_or_else(PoisonError::into_inner).admit(route, Instant::now())
     {
         tracing::warn!(route, %ignored, "a request was carried out without some of its fields");

@@ -27,8 +27,8 @@ use super::{
 };
 
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/config/" GET get, PUT put, DELETE delete;
-    "/v1/discovery-chain/" GET chain::get, POST chain::get;
+    "/v1/config/" GET get as KEPT_READ, PUT put as WRITE, DELETE delete as WRITE;
+    "/v1/discovery-chain/" GET chain::get as KEPT_READ, POST chain::get as READ;
 };
 
 /// Config entry, as clients get it.

@@ -9,13 +9,20 @@ use self::intentions::by_id;
 use super::routes::{Route, route_table};
 
 pub(super) static ROUTES: &[Route] = route_table! {
-    "/v1/agent/connect/authorize" POST intentions::authorize;
-    "/v1/agent/connect/ca/leaf/" GET leaf::get;
-    "/v1/agent/connect/ca/roots" GET roots::roots;
-    "/v1/connect/ca/configuration" GET configuration::get, PUT configuration::put;
-    "/v1/connect/ca/roots" GET roots::roots;
-    "/v1/connect/intentions/" GET by_id::get, POST by_id::create, PUT by_id::update, DELETE by_id::delete;
-    "/v1/connect/intentions/check" GET intentions::check;
-    "/v1/connect/intentions/exact" GET intentions::get, PUT intentions::put, DELETE intentions::delete;
-    "/v1/connect/intentions/match" GET intentions::matching;
+    "/v1/agent/connect/authorize" POST intentions::authorize as READ;
+    "/v1/agent/connect/ca/leaf/" GET leaf::get as AGENT_READ;
+    "/v1/agent/connect/ca/roots" GET roots::roots as AGENT_READ;
+    "/v1/connect/ca/configuration" GET configuration::get as READ, PUT configuration::put as WRITE;
+    "/v1/connect/ca/roots" GET roots::roots as KEPT_READ;
+    "/v1/connect/intentions/"
+        GET by_id::get as READ,
+        POST by_id::create as ACCESS_WRITE,
+        PUT by_id::update as ACCESS_WRITE,
+        DELETE by_id::delete as ACCESS_WRITE;
+    "/v1/connect/intentions/check" GET intentions::check as READ;
+    "/v1/connect/intentions/exact"
+        GET intentions::get as READ,
+        PUT intentions::put as ACCESS_WRITE,
+        DELETE intentions::delete as ACCESS_WRITE;
+    "/v1/connect/intentions/match" GET intentions::matching as READ;
 };

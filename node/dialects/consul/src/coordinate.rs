@@ -18,9 +18,9 @@ use super::{
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/coordinate/datacenters" GET datacenters;
-    "/v1/coordinate/nodes" GET nodes;
-    "/v1/coordinate/node/" GET node;
+    "/v1/coordinate/datacenters" GET datacenters as KEPT_READ;
+    "/v1/coordinate/nodes" GET nodes as KEPT_TABLE;
+    "/v1/coordinate/node/" GET node as KEPT_READ;
 };
 
 /// Lists the servers of the datacenter, each with the coordinate at which Consul's servers begin.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, Method};
+use http::{HeaderMap, HeaderName};
 use spine_core::Ttl;
 use spine_registry::{
     Context, Read, View,
@@ -10,7 +10,9 @@ use spine_registry::{
 };
 use tokio::time::timeout;
 
-use super::{Dialect, call::Call, error::Failure, params::Params, unsupported};
+use super::{
+    Dialect, call::Call, error::Failure, params::Params, routes::class::OtherDatacenter, unsupported,
+};
 
 /// Header of a response from a copy: the seconds since it was last known to be current. 0 while its link is up.
 pub const LINK_AGE: HeaderName = HeaderName::from_static("x-spine-link-age");
@@ -18,19 +20,6 @@ pub const LINK_AGE: HeaderName = HeaderName::from_static("x-spine-link-age");
 pub const NO_DATACENTER: &str = "No path to datacenter";
 /// Consul's error for one that is down, and ours for a link without a complete copy.
 pub const NO_COPY: &str = "Remote DC has no server currently reachable";
-
-/// Routes that a copy answers.
-const OF_COPIES: [&str; 9] = [
-    "/v1/catalog/nodes",
-    "/v1/catalog/node/",
-    "/v1/catalog/node-services/",
-    "/v1/catalog/services",
-    "/v1/catalog/service/",
-    "/v1/health/checks/",
-    "/v1/health/node/",
-    "/v1/health/service/",
-    "/v1/health/state/",
-];
 
 /// Name of the other cluster that a request is for. `None` if it is for the one with this name.
 pub(crate) fn other_than<'a>(own: &str, params: &'a Params) -> Option<&'a str> {
@@ -41,20 +30,15 @@ impl Dialect {
     /// Link whose copy answers a request to a route. `None` if this cluster answers.
     pub(crate) fn link_for(
         &self,
-        method: &Method,
-        route: &str,
+        route: OtherDatacenter,
         params: &Params,
     ) -> Result<Option<Arc<str>>, Failure> {
         let Some(name) = other_than(&self.settings.datacenter, params) else { return Ok(None) };
-        let is_read = method == Method::GET;
-        // Clients send their data centre with every request, and Consul's agents answer these themselves.
-        if is_read && (route.starts_with("/v1/agent/") || route == "/v1/catalog/datacenters") {
-            return Ok(None);
+        match route {
+            OtherDatacenter::Ignored => Ok(None),
+            OtherDatacenter::FromLink if self.newest().has_link(name) => Ok(Some(name.into())),
+            OtherDatacenter::FromLink | OtherDatacenter::Refused => Err(self.not_forwarded(name)),
         }
-        if is_read && OF_COPIES.contains(&route) && self.newest().has_link(name) {
-            return Ok(Some(name.into()));
-        }
-        Err(self.not_forwarded(name))
     }
 
     /// Waits until the exporter has confirmed the copy of a link, for a request with `?consistent`.

@@ -23,8 +23,8 @@ use super::{
 };
 
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/event/fire/" PUT fire;
-    "/v1/event/list" GET list;
+    "/v1/event/fire/" PUT fire as KEY_WRITE;
+    "/v1/event/list" GET list as KEPT_READ;
 };
 
 /// User event, as clients get it.

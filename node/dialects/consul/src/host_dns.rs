@@ -21,7 +21,7 @@ const PROFILE_BYTES_MAX: usize = 8 << 10;
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    (crate::host::path::DNS) POST answer;
+    (crate::host::path::DNS) POST answer as HOST_DNS;
 };
 
 /// DNS question from the proven agent of a host.

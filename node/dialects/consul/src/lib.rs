@@ -31,6 +31,15 @@ pub mod host;
 mod host_dns;
 #[doc(hidden)]
 pub mod instances;
+/// Items that the server and the agent share with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::routes::{
+        Classified,
+        class::{AtAgent, ResponseSize, RouteClass},
+        classify,
+    };
+}
 mod kv;
 pub mod limits;
 mod list;

@@ -17,12 +17,12 @@ use super::{
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/operator/raft/configuration" GET raft::configuration;
-    "/v1/operator/raft/transfer-leader" POST raft::transfer_leader;
-    "/v1/operator/raft/peer" DELETE raft::remove_peer;
-    "/v1/operator/autopilot/configuration" GET autopilot::read, PUT autopilot::write;
-    "/v1/operator/autopilot/health" GET health::health;
-    "/v1/operator/autopilot/state" GET health::state;
+    "/v1/operator/raft/configuration" GET raft::configuration as READ;
+    "/v1/operator/raft/transfer-leader" POST raft::transfer_leader as WRITE;
+    "/v1/operator/raft/peer" DELETE raft::remove_peer as WRITE;
+    "/v1/operator/autopilot/configuration" GET autopilot::read as READ, PUT autopilot::write as WRITE;
+    "/v1/operator/autopilot/health" GET health::health as READ;
+    "/v1/operator/autopilot/state" GET health::state as READ;
 };
 
 impl Call {

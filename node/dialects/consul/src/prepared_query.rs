@@ -29,7 +29,7 @@ use super::{
 };
 
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/query/" GET get, POST create, PUT update, DELETE delete;
+    "/v1/query/" GET get as KEPT_READ, POST create as WRITE, PUT update as WRITE, DELETE delete as WRITE;
 };
 
 /// Result of an execution.

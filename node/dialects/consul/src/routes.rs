@@ -1,5 +1,7 @@
 //! Routing: maps paths to handlers, and does the steps that all requests share.
 
+pub(crate) mod class;
+
 use std::{
     collections::HashMap,
     pin::Pin,
@@ -19,6 +21,7 @@ use spine_registry::{
     registry::Consistency,
 };
 
+use self::class::{Filtering, RouteClass};
 use super::{
     Dialect, acl, agent, audit,
     call::{Call, HandlerResult},
@@ -38,17 +41,28 @@ use crate::limits;
 /// Path with its handlers. A path that ends with a slash also matches everything below it.
 pub(super) struct Route {
     pub(super) path: &'static str,
-    pub(super) methods: &'static [(&'static str, Handler)],
+    pub(super) methods: &'static [RouteMethod],
+}
+
+/// Method of a route.
+pub(super) struct RouteMethod {
+    pub(super) name: &'static str,
+    pub(super) handler: Handler,
+    pub(super) class: RouteClass,
 }
 
 pub(super) type Handler = fn(Call) -> Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
 
-/// Table of routes: each line has a path, and its methods with their handlers.
+/// Table of routes: each line has a path, and its methods with their handlers and their [classes](class).
 macro_rules! route_table {
-    ($($path:tt $($method:ident $handler:path),+;)*) => {
+    ($($path:tt $($method:ident $handler:path as $class:ident),+;)*) => {
         &[$($crate::routes::Route {
             path: $path,
-            methods: &[$((stringify!($method), |call| Box::pin($handler(call)))),+],
+            methods: &[$($crate::routes::RouteMethod {
+                name: stringify!($method),
+                handler: |call| Box::pin($handler(call)),
+                class: $crate::routes::class::$class,
+            }),+],
         }),*]
     };
 }
@@ -72,92 +86,113 @@ static TABLES: &[&[Route]] = &[
 
 #[rustfmt::skip]
 static ROUTES: &[Route] = route_table! {
-    "/" GET to_ui;
-    "/v1/kv/" GET kv::get, PUT kv::put, DELETE kv::delete;
+    "/" GET to_ui as READ;
+    "/v1/kv/" GET kv::get as KEY_READ, PUT kv::put as KEY_WRITE, DELETE kv::delete as KEY_WRITE;
 
-    "/v1/catalog/register" PUT catalog::register;
-    "/v1/catalog/deregister" PUT catalog::deregister;
-    "/v1/catalog/datacenters" GET catalog::datacenters;
-    "/v1/catalog/nodes" GET catalog::nodes;
-    "/v1/catalog/services" GET catalog::services;
-    "/v1/catalog/service/" GET catalog::service;
-    "/v1/catalog/node/" GET catalog::node;
-    "/v1/catalog/node-services/" GET catalog::node_services;
-    "/v1/catalog/connect/" GET catalog::connect;
+    "/v1/catalog/register" PUT catalog::register as WRITE;
+    "/v1/catalog/deregister" PUT catalog::deregister as WRITE;
+    "/v1/catalog/datacenters" GET catalog::datacenters as DATACENTERS;
+    "/v1/catalog/nodes" GET catalog::nodes as TABLE_LOOKUP;
+    "/v1/catalog/services" GET catalog::services as LOOKUP;
+    "/v1/catalog/service/" GET catalog::service as LOOKUP;
+    "/v1/catalog/node/" GET catalog::node as LOOKUP;
+    "/v1/catalog/node-services/" GET catalog::node_services as LOOKUP;
+    "/v1/catalog/connect/" GET catalog::connect as LOCAL_LOOKUP;
 
-    "/v1/health/node/" GET health::node;
-    "/v1/health/checks/" GET health::checks;
-    "/v1/health/state/" GET health::state;
-    "/v1/health/service/" GET health::service;
-    "/v1/health/connect/" GET health::connect;
-    "/v1/health/ingress/" GET health::none;
+    "/v1/health/node/" GET health::node as LOOKUP;
+    "/v1/health/checks/" GET health::checks as LOOKUP;
+    "/v1/health/state/" GET health::state as TABLE_LOOKUP;
+    "/v1/health/service/" GET health::service as LOOKUP;
+    "/v1/health/connect/" GET health::connect as LOCAL_LOOKUP;
+    "/v1/health/ingress/" GET health::none as LOCAL_LOOKUP;
 
     // Consul only accepts PUT, but some clients register and send heartbeats with POST.
-    "/v1/agent/service/register" PUT agent::service::register, POST agent::service::register;
-    "/v1/agent/service/deregister/" PUT agent::service::deregister;
-    "/v1/agent/service/maintenance/" PUT agent::maintenance::service;
-    "/v1/agent/service/" GET agent::service::one;
-    "/v1/agent/services" GET agent::service::all;
-    "/v1/agent/health/service/id/" GET agent::health::by_id;
-    "/v1/agent/health/service/name/" GET agent::health::by_name;
-    "/v1/agent/maintenance" PUT agent::maintenance::node;
-    "/v1/agent/checks" GET agent::check::all;
-    "/v1/agent/check/register" PUT agent::check::register;
-    "/v1/agent/check/deregister/" PUT agent::check::deregister;
-    "/v1/agent/check/pass/" PUT agent::check::pass;
-    "/v1/agent/check/warn/" PUT agent::check::warn;
-    "/v1/agent/check/fail/" PUT agent::check::fail;
-    "/v1/agent/check/update/" PUT agent::check::update;
-    "/v1/agent/self" GET agent::server::itself;
-    "/v1/agent/members" GET agent::server::members;
-    "/v1/agent/version" GET agent::server::version;
-    "/v1/agent/token/" PUT agent::token::set;
-    "/v1/agent/metrics" GET metrics::all;
+    "/v1/agent/service/register"
+        PUT agent::service::register as HEARTBEAT,
+        POST agent::service::register as HEARTBEAT;
+    "/v1/agent/service/deregister/" PUT agent::service::deregister as WRITE;
+    "/v1/agent/service/maintenance/" PUT agent::maintenance::service as WRITE;
+    "/v1/agent/service/" GET agent::service::one as AGENT_READ;
+    "/v1/agent/services" GET agent::service::all as AGENT_LIST;
+    "/v1/agent/health/service/id/" GET agent::health::by_id as AGENT_READ;
+    "/v1/agent/health/service/name/" GET agent::health::by_name as AGENT_READ;
+    "/v1/agent/maintenance" PUT agent::maintenance::node as WRITE;
+    "/v1/agent/checks" GET agent::check::all as AGENT_LIST;
+    "/v1/agent/check/register" PUT agent::check::register as WRITE;
+    "/v1/agent/check/deregister/" PUT agent::check::deregister as WRITE;
+    "/v1/agent/check/pass/" PUT agent::check::pass as HEARTBEAT;
+    "/v1/agent/check/warn/" PUT agent::check::warn as HEARTBEAT;
+    "/v1/agent/check/fail/" PUT agent::check::fail as HEARTBEAT;
+    "/v1/agent/check/update/" PUT agent::check::update as HEARTBEAT;
+    "/v1/agent/self" GET agent::server::itself as AGENT_READ;
+    "/v1/agent/members" GET agent::server::members as AGENT_READ;
+    "/v1/agent/version" GET agent::server::version as AGENT_READ;
+    "/v1/agent/token/" PUT agent::token::set as WRITE;
+    "/v1/agent/metrics" GET metrics::all as MACHINE_READ;
 
-    "/v1/session/create" PUT session::create;
-    "/v1/session/destroy/" PUT session::destroy;
-    "/v1/session/renew/" PUT session::renew;
-    "/v1/session/info/" GET session::info;
-    "/v1/session/node/" GET session::node;
-    "/v1/session/list" GET session::list;
-    "/v1/txn" PUT txn::apply;
+    "/v1/session/create" PUT session::create as WRITE;
+    "/v1/session/destroy/" PUT session::destroy as WRITE;
+    "/v1/session/renew/" PUT session::renew as RENEWAL;
+    "/v1/session/info/" GET session::info as READ;
+    "/v1/session/node/" GET session::node as READ;
+    "/v1/session/list" GET session::list as TABLE_READ;
+    "/v1/txn" PUT txn::apply as TRANSACTION;
 
-    "/v1/acl/bootstrap" PUT acl::token::bootstrap;
-    "/v1/acl/token/" GET acl::token::read, PUT acl::token::write, DELETE acl::token::delete;
-    "/v1/acl/token/self" GET acl::token::read_self;
-    "/v1/acl/tokens" GET acl::token::list;
-    "/v1/acl/policy/" GET acl::policy::read, PUT acl::policy::write, DELETE acl::policy::delete;
-    "/v1/acl/policy/name/" GET acl::policy::named;
-    "/v1/acl/policies" GET acl::policy::list;
-    "/v1/acl/role/" GET acl::role::read, PUT acl::role::write, DELETE acl::role::delete;
-    "/v1/acl/role/name/" GET acl::role::named;
-    "/v1/acl/roles" GET acl::role::list;
-    "/v1/acl/templated-policy/name/" GET acl::template::named;
-    "/v1/acl/templated-policy/preview/" POST acl::template::preview;
-    "/v1/acl/templated-policies" GET acl::template::list;
-    "/v1/acl/auth-method/" GET acl::auth_method::read, PUT acl::auth_method::write, DELETE acl::auth_method::delete;
-    "/v1/acl/auth-methods" GET acl::auth_method::list;
-    "/v1/acl/binding-rule/" GET acl::binding_rule::read, PUT acl::binding_rule::write, DELETE acl::binding_rule::delete;
-    "/v1/acl/binding-rules" GET acl::binding_rule::list;
-    "/v1/acl/login" PUT acl::login::login, POST acl::login::login;
-    "/v1/acl/logout" PUT acl::login::logout, POST acl::login::logout;
-    "/v1/acl/oidc/auth-url" POST acl::login::auth_url;
-    "/v1/acl/oidc/callback" POST acl::login::callback;
-    "/v1/acl/replication" GET acl::replication;
-    "/v1/acl/" GET acl::other, PUT acl::other, POST acl::other, DELETE acl::other;
+    "/v1/acl/bootstrap" PUT acl::token::bootstrap as ACCESS_WRITE;
+    "/v1/acl/token/"
+        GET acl::token::read as READ,
+        PUT acl::token::write as ACCESS_WRITE,
+        DELETE acl::token::delete as ACCESS_WRITE;
+    "/v1/acl/token/self" GET acl::token::read_self as READ;
+    "/v1/acl/tokens" GET acl::token::list as TABLE_READ;
+    "/v1/acl/policy/"
+        GET acl::policy::read as READ,
+        PUT acl::policy::write as ACCESS_WRITE,
+        DELETE acl::policy::delete as ACCESS_WRITE;
+    "/v1/acl/policy/name/" GET acl::policy::named as READ;
+    "/v1/acl/policies" GET acl::policy::list as TABLE_READ;
+    "/v1/acl/role/"
+        GET acl::role::read as READ,
+        PUT acl::role::write as ACCESS_WRITE,
+        DELETE acl::role::delete as ACCESS_WRITE;
+    "/v1/acl/role/name/" GET acl::role::named as READ;
+    "/v1/acl/roles" GET acl::role::list as TABLE_READ;
+    "/v1/acl/templated-policy/name/" GET acl::template::named as READ;
+    "/v1/acl/templated-policy/preview/" POST acl::template::preview as ACCESS_WRITE;
+    "/v1/acl/templated-policies" GET acl::template::list as READ;
+    "/v1/acl/auth-method/"
+        GET acl::auth_method::read as READ,
+        PUT acl::auth_method::write as ACCESS_WRITE,
+        DELETE acl::auth_method::delete as ACCESS_WRITE;
+    "/v1/acl/auth-methods" GET acl::auth_method::list as READ;
+    "/v1/acl/binding-rule/"
+        GET acl::binding_rule::read as READ,
+        PUT acl::binding_rule::write as ACCESS_WRITE,
+        DELETE acl::binding_rule::delete as ACCESS_WRITE;
+    "/v1/acl/binding-rules" GET acl::binding_rule::list as READ;
+    "/v1/acl/login" PUT acl::login::login as ACCESS_WRITE, POST acl::login::login as ACCESS_WRITE;
+    "/v1/acl/logout" PUT acl::login::logout as ACCESS_WRITE, POST acl::login::logout as ACCESS_WRITE;
+    "/v1/acl/oidc/auth-url" POST acl::login::auth_url as ACCESS_WRITE;
+    "/v1/acl/oidc/callback" POST acl::login::callback as ACCESS_WRITE;
+    "/v1/acl/replication" GET acl::replication as READ;
+    "/v1/acl/"
+        GET acl::other as READ,
+        PUT acl::other as ACCESS_WRITE,
+        POST acl::other as ACCESS_WRITE,
+        DELETE acl::other as ACCESS_WRITE;
 
-    "/v1/spine/audit" GET audit::list;
+    "/v1/spine/audit" GET audit::list as TABLE_READ;
 
-    "/v1/status/leader" GET status::leader;
-    "/v1/status/peers" GET status::peers;
+    "/v1/status/leader" GET status::leader as READ;
+    "/v1/status/peers" GET status::peers as READ;
 
-    "/v1/spine/secret/" GET secret::get, PUT secret::put, DELETE secret::delete;
-    "/v1/spine/secrets" GET secret::list;
+    "/v1/spine/secret/" GET secret::get as READ, PUT secret::put as KEY_WRITE, DELETE secret::delete as KEY_WRITE;
+    "/v1/spine/secrets" GET secret::list as TABLE_READ;
 };
 
 /// Methods and paths of all routes. A path that ends with a slash also stands for everything below it.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let methods = |route: &'static Route| route.methods.iter().map(|(method, _)| (*method, route.path));
+    let methods = |route: &'static Route| route.methods.iter().map(|method| (method.name, route.path));
     all_routes().flat_map(methods)
 }
 
@@ -168,16 +203,32 @@ fn all_routes() -> impl Iterator<Item = &'static Route> {
 /// Greatest number of slashes in the path of a route.
 const ROUTE_SLASHES_MAX: usize = 6;
 
-/// Routes whose requests may only read although their method isn't `GET`.
-const READS_WITH_BODY: [&str; 3] = ["/v1/txn", "/v1/discovery-chain/", "/v1/agent/connect/authorize"];
-/// Beginnings of the routes whose shared responses have filters. No other route compiles one.
-const FILTERED_LISTS: [&str; 2] = ["/v1/catalog/", "/v1/health/"];
-/// Routes that filter a list themselves, and never wait. All other lists are filtered where shared responses
-/// are made.
-const UNSHARED_LISTS: [&str; 2] = ["/v1/agent/services", "/v1/agent/checks"];
-
 /// Mount at which values are encoded in hexadecimal. It contains the same keys.
 const HEX_MOUNT: &str = "/hex";
+
+/// Route of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Classified<'a> {
+    /// Properties of the route.
+    pub class: RouteClass,
+    /// Path of the route. It is empty if this release has no such route or method.
+    pub route: &'static str,
+    /// Rest of the request's path, still encoded.
+    pub rest: &'a str,
+}
+
+/// Finds the route of a request as the router does. A write that this release doesn't know may change anything.
+pub fn classify<'a>(method: &http::Method, path: &'a str) -> Classified<'a> {
+    let known = find(below_hex_mount(path).unwrap_or(path)).and_then(|(route, rest)| {
+        Some(Classified { class: route.method(method)?.class, route: route.path, rest })
+    });
+    let unknown = if method.is_safe() { class::READ } else { class::WRITE };
+    known.unwrap_or(Classified { class: unknown, route: "", rest: "" })
+}
+
+fn below_hex_mount(path: &str) -> Option<&str> {
+    path.strip_prefix(HEX_MOUNT).filter(|path| path.starts_with("/v1/kv/") || *path == "/v1/kv")
+}
 
 /// Handles a request.
 pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<Body> {
@@ -223,10 +274,8 @@ pub(crate) const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-con
 
 async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResult {
     let whole = parts.uri.path();
-    let (path, encoding) = match whole.strip_prefix(HEX_MOUNT) {
-        Some(path) if path.starts_with("/v1/kv/") || path == "/v1/kv" => (path, Encoding::Hex),
-        _ => (whole, dialect.root_encoding),
-    };
+    let (path, encoding) =
+        below_hex_mount(whole).map_or((whole, dialect.root_encoding), |path| (path, Encoding::Hex));
     let Some((route, rest)) = find(path) else {
         return unsupported::answer(path);
     };
@@ -234,14 +283,13 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         let allow = HeaderValue::from_str(&route.allow()).expect("names of methods");
         return Ok(Reply::empty(StatusCode::OK).with(header::ALLOW, allow));
     }
-    let handler = route.methods.iter().find(|(method, _)| *method == parts.method.as_str());
-    let Some((_, handler)) = handler else {
+    let Some(method) = route.method(&parts.method) else {
         return Err(Failure::MethodNotAllowed { method: parts.method.clone(), allow: route.allow() });
     };
     // Without the rest of the path: whoever follows the log may have no right to the names in it.
     tracing::debug!(method = %parts.method, route = route.path, "request");
     let params = Params::parse(parts.uri.query().unwrap_or_default());
-    let link = dialect.link_for(&parts.method, route.path, &params)?;
+    let link = dialect.link_for(method.class.other_datacenter, &params)?;
     check_namespace(&params)?;
     if let Some(link) = link.as_ref().filter(|_| params.has("consistent")) {
         // Boxed, so that other requests needn't have room for its state.
@@ -273,35 +321,30 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     (call.body, _meter) = read_body(body, &call.headers, limit, meter).await?;
     let ignored = call.ignored.clone();
     let reply = if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() {
-        Box::pin(handle_costly(call, route, &parts.method, *handler)).await?
+        Box::pin(handle_costly(call, route, method)).await?
     } else {
-        handler(call).await?
+        (method.handler)(call).await?
     };
     let Some(ignored) = ignored.get() else {
         return Ok(reply);
     };
-    crate::body::warn_of_ignored(route.path, ignored);
+    if method.class.is_protective {
+        crate::body::warn_of_ignored(route.path, ignored);
+    }
     Ok(reply.with_ignored(ignored))
 }
 
 /// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do
 /// nothing.
-async fn handle_costly(
-    mut call: Call,
-    route: &Route,
-    method: &http::Method,
-    handler: Handler,
-) -> HandlerResult {
+async fn handle_costly(mut call: Call, route: &Route, method: &'static RouteMethod) -> HandlerResult {
+    let RouteMethod { handler, class, .. } = *method;
     // A value in base64's mount is stored as it arrives.
     let is_decoded = route.path != "/v1/kv/" || call.encoding == Encoding::Hex;
     if call.body.len() > limits::UNCHECKED_BYTES_MAX && is_decoded {
-        let may_be_read = method == http::Method::GET || READS_WITH_BODY.contains(&route.path);
-        let demand = if may_be_read { Demand::AnyAccess } else { Demand::AnyWrite };
+        let demand = if class.effect.may_only_read() { Demand::AnyAccess } else { Demand::AnyWrite };
         call.precheck(&demand).await?;
     }
-    let has_filters = UNSHARED_LISTS.contains(&route.path)
-        || (method == http::Method::GET && FILTERED_LISTS.iter().any(|lists| route.path.starts_with(lists)));
-    let Some(text) = call.params.text("filter").filter(|_| has_filters) else {
+    let Some(text) = call.params.text("filter").filter(|_| class.filtering != Filtering::None) else {
         return handler(call).await;
     };
     let filter = Arc::new(call.compile_filter(text).await?);
@@ -309,7 +352,7 @@ async fn handle_costly(
     let _cancellation = Cancellation(filter.clone());
     let dialect = call.dialect.clone();
     let queue = dialect.answers.filters.queue(&filter, true);
-    let reply = if let Some(queue) = queue.filter(|_| UNSHARED_LISTS.contains(&route.path)) {
+    let reply = if let Some(queue) = queue.filter(|_| class.filtering == Filtering::InHandler) {
         let runtime = tokio::runtime::Handle::current();
         let client = Client::of(call.registry(), &call.context(Consistency::Stale));
         queue.run(&client, move || runtime.block_on(handler(call))).await??
@@ -360,8 +403,12 @@ impl Route {
         }
     }
 
+    fn method(&self, wanted: &http::Method) -> Option<&'static RouteMethod> {
+        self.methods.iter().find(|method| method.name == wanted.as_str())
+    }
+
     fn allow(&self) -> String {
-        let methods = self.methods.iter().map(|(method, _)| *method);
+        let methods = self.methods.iter().map(|method| method.name);
         std::iter::once("OPTIONS").chain(methods).collect::<Vec<_>>().join(",")
     }
 }
@@ -492,6 +539,31 @@ mod tests {
         assert_eq!(path_of("/v1/kvx"), None);
         assert_eq!(path_of("/v2/kv/a"), None);
         assert_eq!(path_of(""), None);
+    }
+
+    #[test]
+    fn a_request_is_classified_by_the_route_that_answers_it() {
+        let classified = |method: &str, path| {
+            let Classified { class, rest, .. } = classify(&method.parse().unwrap(), path);
+            (class, rest)
+        };
+        assert_eq!(classified("GET", "/hex/v1/kv/a/b"), (class::KEY_READ, "a/b"));
+        assert_eq!(classified("PUT", "/v1/agent/service/register"), (class::HEARTBEAT, ""));
+        assert_eq!(classified("GET", "/v1/agent/service/registered"), (class::AGENT_READ, "registered"));
+        assert_eq!(classified("PUT", "/hex/v1/session/renew/a"), (class::WRITE, ""));
+        assert_eq!(classified("GET", "/v1/of/a/later/release"), (class::READ, ""));
+    }
+
+    #[test]
+    fn no_method_but_get_is_kept_and_no_get_writes() {
+        use spine_registry::internal::route::Effect;
+
+        for (route, method) in all_routes().flat_map(|route| route.methods.iter().map(move |it| (route, it)))
+        {
+            let is_kept = matches!(method.class.at_agent, class::AtAgent::Kept | class::AtAgent::KeptOnDisk);
+            let is_sound = if method.name == "GET" { method.class.effect == Effect::Read } else { !is_kept };
+            assert!(is_sound, "{} {}", method.name, route.path);
+        }
     }
 
     #[tokio::test(start_paused = true)]

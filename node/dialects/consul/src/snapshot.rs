@@ -36,7 +36,7 @@ pub(super) const PATH: &str = "/v1/snapshot";
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/snapshot" GET save, PUT without_body;
+    "/v1/snapshot" GET save as READ, PUT without_body as WRITE;
 };
 
 /// Limits for snapshots in progress.

@@ -30,7 +30,7 @@ pub(crate) fn is_grpc(request: &Request) -> bool {
 pub(crate) async fn answer(api: Arc<Api>, request: Request) -> Response {
     let (mut head, body) = request.into_parts();
     let path = head.uri.path();
-    let Some(method) = MethodId::find(|method| method.path == path) else {
+    let Some(method) = MethodId::of_grpc(path) else {
         return Status::unimplemented(format!("unknown method {path}")).into_http();
     };
     let received = api.counters.received_bytes.clone();

@@ -46,14 +46,14 @@ use std::{
 
 use axum::{extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
-use spine_registry::Registry;
+use spine_registry::{Registry, internal::route::Priority};
 use tonic::Status;
 
-use self::call::Api;
 pub use self::{
     auth::{TokenSettings, passwords::hash_password, token_of},
     settings::{ApiVersion, ClientConnection, Host, RaftPosition, Settings},
 };
+use self::{call::Api, methods::MethodId};
 
 /// Name under which a server tells the others its URL for etcd's clients.
 pub const ADDRESS_NAME: &str = spine_core::etcd::ADDRESS_NAME;
@@ -98,6 +98,12 @@ impl tower::Service<Request> for EtcdService {
             async move { Ok(probes::answer(&api, request.into_parts().0).await) }.boxed()
         }
     }
+}
+
+/// Priority of a call to this path, in gRPC or in the gateway. `None` if it is no method's.
+#[doc(hidden)]
+pub fn priority(path: &str) -> Option<Priority> {
+    Some(MethodId::of_grpc(path).or_else(|| gateway::method_of(path))?.method().priority)
 }
 
 /// Response of a server that is still starting.

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, future::BoxFuture};
 use http::HeaderMap;
 use spine_core::access::{Access, Need, Resource};
-use spine_registry::access::{BodyMeter, Demand};
+use spine_registry::{
+    access::{BodyMeter, Demand},
+    internal::route::Priority,
+};
 use tonic::Code;
 
 use crate::{
@@ -33,6 +36,7 @@ pub(crate) struct Method {
     pub(crate) gateway: &'static [&'static str],
     pub(crate) shape: Shape,
     served: Served,
+    pub(crate) priority: Priority,
     handle: Handler,
 }
 
@@ -103,67 +107,67 @@ macro_rules! handler {
 }
 
 macro_rules! methods {
-    ($($path:literal $kind:ident $handle:path, $served:ident, $gateway:expr;)*) => {
+    ($($path:literal $kind:ident $handle:path, $served:ident, $priority:ident, $gateway:expr;)*) => {
         &[$({
             let (shape, handle): (Shape, Handler) = handler!($kind $handle);
-            Method { path: $path, gateway: &$gateway, shape, served: Served::$served, handle }
+            Method { path: $path, gateway: &$gateway, shape, served: Served::$served, priority: Priority::$priority, handle }
         }),*]
     };
 }
 
 /// All methods, the frequent ones first.
 pub(crate) static METHODS: &[Method] = methods! {
-    "/etcdserverpb.KV/Range" encoded kv::range, Learners, ["kv/range"];
-    "/etcdserverpb.KV/Put" unary kv::put, Voters, ["kv/put"];
-    "/etcdserverpb.KV/Txn" encoded kv::txn, Voters, ["kv/txn"];
-    "/etcdserverpb.KV/DeleteRange" unary kv::delete, Voters, ["kv/deleterange"];
-    "/etcdserverpb.KV/RangeStream" stream kv::range_stream, Learners, [];
-    "/etcdserverpb.KV/Compact" unary kv::compact, Voters, ["kv/compaction"];
-    "/etcdserverpb.Watch/Watch" duplex watch::watch, Voters, ["watch"];
-    "/etcdserverpb.Lease/LeaseGrant" unary lease::grant, Voters, ["lease/grant"];
-    "/etcdserverpb.Lease/LeaseRevoke" unary lease::revoke, Voters, ["lease/revoke", "kv/lease/revoke"];
-    "/etcdserverpb.Lease/LeaseKeepAlive" duplex lease::keep_alive, Voters, ["lease/keepalive"];
-    "/etcdserverpb.Lease/LeaseTimeToLive" unary lease::time_to_live, Voters, ["lease/timetolive", "kv/lease/timetolive"];
-    "/etcdserverpb.Lease/LeaseLeases" unary lease::list, Voters, ["lease/leases", "kv/lease/leases"];
-    "/etcdserverpb.Cluster/MemberAdd" unary cluster::add, Voters, ["cluster/member/add"];
-    "/etcdserverpb.Cluster/MemberRemove" unary cluster::remove, Voters, ["cluster/member/remove"];
-    "/etcdserverpb.Cluster/MemberUpdate" unary cluster::update, Voters, ["cluster/member/update"];
-    "/etcdserverpb.Cluster/MemberList" unary cluster::list, Voters, ["cluster/member/list"];
-    "/etcdserverpb.Cluster/MemberPromote" unary cluster::promote, Voters, ["cluster/member/promote"];
-    "/etcdserverpb.Maintenance/Alarm" unary maintenance::alarm, Voters, ["maintenance/alarm"];
-    "/etcdserverpb.Maintenance/Status" unary maintenance::status, Learners, ["maintenance/status"];
-    "/etcdserverpb.Maintenance/Defragment" unary maintenance::defragment, Voters, ["maintenance/defragment"];
-    "/etcdserverpb.Maintenance/Hash" unary hash::hash, Voters, ["maintenance/hash"];
-    "/etcdserverpb.Maintenance/HashKV" unary hash::hash_kv, Voters, ["maintenance/hashkv"];
-    "/etcdserverpb.Maintenance/Snapshot" stream maintenance::snapshot, Learners, ["maintenance/snapshot"];
-    "/etcdserverpb.Maintenance/MoveLeader" unary cluster::move_leader, Voters, ["maintenance/transfer-leadership"];
-    "/etcdserverpb.Maintenance/Downgrade" unary maintenance::downgrade, Voters, ["maintenance/downgrade"];
-    "/etcdserverpb.Auth/AuthEnable" unary auth::enable, Voters, ["auth/enable"];
-    "/etcdserverpb.Auth/AuthDisable" unary auth::disable, Voters, ["auth/disable"];
-    "/etcdserverpb.Auth/AuthStatus" unary auth::status, Voters, ["auth/status"];
-    "/etcdserverpb.Auth/Authenticate" unary auth::authenticate, Anonymous, ["auth/authenticate"];
-    "/etcdserverpb.Auth/UserAdd" unary auth::users::add, Voters, ["auth/user/add"];
-    "/etcdserverpb.Auth/UserGet" unary auth::users::get, Voters, ["auth/user/get"];
-    "/etcdserverpb.Auth/UserList" unary auth::users::list, Voters, ["auth/user/list"];
-    "/etcdserverpb.Auth/UserDelete" unary auth::users::delete, Voters, ["auth/user/delete"];
-    "/etcdserverpb.Auth/UserChangePassword" unary auth::users::change_password, Voters, ["auth/user/changepw"];
-    "/etcdserverpb.Auth/UserGrantRole" unary auth::users::grant, Voters, ["auth/user/grant"];
-    "/etcdserverpb.Auth/UserRevokeRole" unary auth::users::revoke, Voters, ["auth/user/revoke"];
-    "/etcdserverpb.Auth/RoleAdd" unary auth::roles::add, Voters, ["auth/role/add"];
-    "/etcdserverpb.Auth/RoleGet" unary auth::roles::get, Voters, ["auth/role/get"];
-    "/etcdserverpb.Auth/RoleList" unary auth::roles::list, Voters, ["auth/role/list"];
-    "/etcdserverpb.Auth/RoleDelete" unary auth::roles::delete, Voters, ["auth/role/delete"];
-    "/etcdserverpb.Auth/RoleGrantPermission" unary auth::roles::grant, Voters, ["auth/role/grant"];
-    "/etcdserverpb.Auth/RoleRevokePermission" unary auth::roles::revoke, Voters, ["auth/role/revoke"];
-    "/v3lockpb.Lock/Lock" unary election::lock, Voters, ["lock/lock"];
-    "/v3lockpb.Lock/Unlock" unary election::unlock, Voters, ["lock/unlock"];
-    "/v3electionpb.Election/Campaign" unary election::campaign, Voters, ["election/campaign"];
-    "/v3electionpb.Election/Proclaim" unary election::proclaim, Voters, ["election/proclaim"];
-    "/v3electionpb.Election/Leader" unary election::leader, Voters, ["election/leader"];
-    "/v3electionpb.Election/Observe" stream election::observe, Voters, ["election/observe"];
-    "/v3electionpb.Election/Resign" unary election::resign, Voters, ["election/resign"];
-    "/grpc.health.v1.Health/Check" unary probes::check, Anonymous, [];
-    "/grpc.health.v1.Health/Watch" lasting probes::watch, Anonymous, [];
+    "/etcdserverpb.KV/Range" encoded kv::range, Learners, Ordinary, ["kv/range"];
+    "/etcdserverpb.KV/Put" unary kv::put, Voters, Ordinary, ["kv/put"];
+    "/etcdserverpb.KV/Txn" encoded kv::txn, Voters, Ordinary, ["kv/txn"];
+    "/etcdserverpb.KV/DeleteRange" unary kv::delete, Voters, Ordinary, ["kv/deleterange"];
+    "/etcdserverpb.KV/RangeStream" stream kv::range_stream, Learners, Ordinary, [];
+    "/etcdserverpb.KV/Compact" unary kv::compact, Voters, Ordinary, ["kv/compaction"];
+    "/etcdserverpb.Watch/Watch" duplex watch::watch, Voters, Ordinary, ["watch"];
+    "/etcdserverpb.Lease/LeaseGrant" unary lease::grant, Voters, Ordinary, ["lease/grant"];
+    "/etcdserverpb.Lease/LeaseRevoke" unary lease::revoke, Voters, Ordinary, ["lease/revoke", "kv/lease/revoke"];
+    "/etcdserverpb.Lease/LeaseKeepAlive" duplex lease::keep_alive, Voters, Vital, ["lease/keepalive"];
+    "/etcdserverpb.Lease/LeaseTimeToLive" unary lease::time_to_live, Voters, Ordinary, ["lease/timetolive", "kv/lease/timetolive"];
+    "/etcdserverpb.Lease/LeaseLeases" unary lease::list, Voters, Ordinary, ["lease/leases", "kv/lease/leases"];
+    "/etcdserverpb.Cluster/MemberAdd" unary cluster::add, Voters, Ordinary, ["cluster/member/add"];
+    "/etcdserverpb.Cluster/MemberRemove" unary cluster::remove, Voters, Ordinary, ["cluster/member/remove"];
+    "/etcdserverpb.Cluster/MemberUpdate" unary cluster::update, Voters, Ordinary, ["cluster/member/update"];
+    "/etcdserverpb.Cluster/MemberList" unary cluster::list, Voters, Ordinary, ["cluster/member/list"];
+    "/etcdserverpb.Cluster/MemberPromote" unary cluster::promote, Voters, Ordinary, ["cluster/member/promote"];
+    "/etcdserverpb.Maintenance/Alarm" unary maintenance::alarm, Voters, Ordinary, ["maintenance/alarm"];
+    "/etcdserverpb.Maintenance/Status" unary maintenance::status, Learners, Ordinary, ["maintenance/status"];
+    "/etcdserverpb.Maintenance/Defragment" unary maintenance::defragment, Voters, Ordinary, ["maintenance/defragment"];
+    "/etcdserverpb.Maintenance/Hash" unary hash::hash, Voters, Ordinary, ["maintenance/hash"];
+    "/etcdserverpb.Maintenance/HashKV" unary hash::hash_kv, Voters, Ordinary, ["maintenance/hashkv"];
+    "/etcdserverpb.Maintenance/Snapshot" stream maintenance::snapshot, Learners, Ordinary, ["maintenance/snapshot"];
+    "/etcdserverpb.Maintenance/MoveLeader" unary cluster::move_leader, Voters, Ordinary, ["maintenance/transfer-leadership"];
+    "/etcdserverpb.Maintenance/Downgrade" unary maintenance::downgrade, Voters, Ordinary, ["maintenance/downgrade"];
+    "/etcdserverpb.Auth/AuthEnable" unary auth::enable, Voters, Ordinary, ["auth/enable"];
+    "/etcdserverpb.Auth/AuthDisable" unary auth::disable, Voters, Ordinary, ["auth/disable"];
+    "/etcdserverpb.Auth/AuthStatus" unary auth::status, Voters, Ordinary, ["auth/status"];
+    "/etcdserverpb.Auth/Authenticate" unary auth::authenticate, Anonymous, Ordinary, ["auth/authenticate"];
+    "/etcdserverpb.Auth/UserAdd" unary auth::users::add, Voters, Ordinary, ["auth/user/add"];
+    "/etcdserverpb.Auth/UserGet" unary auth::users::get, Voters, Ordinary, ["auth/user/get"];
+    "/etcdserverpb.Auth/UserList" unary auth::users::list, Voters, Ordinary, ["auth/user/list"];
+    "/etcdserverpb.Auth/UserDelete" unary auth::users::delete, Voters, Ordinary, ["auth/user/delete"];
+    "/etcdserverpb.Auth/UserChangePassword" unary auth::users::change_password, Voters, Ordinary, ["auth/user/changepw"];
+    "/etcdserverpb.Auth/UserGrantRole" unary auth::users::grant, Voters, Ordinary, ["auth/user/grant"];
+    "/etcdserverpb.Auth/UserRevokeRole" unary auth::users::revoke, Voters, Ordinary, ["auth/user/revoke"];
+    "/etcdserverpb.Auth/RoleAdd" unary auth::roles::add, Voters, Ordinary, ["auth/role/add"];
+    "/etcdserverpb.Auth/RoleGet" unary auth::roles::get, Voters, Ordinary, ["auth/role/get"];
+    "/etcdserverpb.Auth/RoleList" unary auth::roles::list, Voters, Ordinary, ["auth/role/list"];
+    "/etcdserverpb.Auth/RoleDelete" unary auth::roles::delete, Voters, Ordinary, ["auth/role/delete"];
+    "/etcdserverpb.Auth/RoleGrantPermission" unary auth::roles::grant, Voters, Ordinary, ["auth/role/grant"];
+    "/etcdserverpb.Auth/RoleRevokePermission" unary auth::roles::revoke, Voters, Ordinary, ["auth/role/revoke"];
+    "/v3lockpb.Lock/Lock" unary election::lock, Voters, Ordinary, ["lock/lock"];
+    "/v3lockpb.Lock/Unlock" unary election::unlock, Voters, Ordinary, ["lock/unlock"];
+    "/v3electionpb.Election/Campaign" unary election::campaign, Voters, Ordinary, ["election/campaign"];
+    "/v3electionpb.Election/Proclaim" unary election::proclaim, Voters, Ordinary, ["election/proclaim"];
+    "/v3electionpb.Election/Leader" unary election::leader, Voters, Ordinary, ["election/leader"];
+    "/v3electionpb.Election/Observe" stream election::observe, Voters, Ordinary, ["election/observe"];
+    "/v3electionpb.Election/Resign" unary election::resign, Voters, Ordinary, ["election/resign"];
+    "/grpc.health.v1.Health/Check" unary probes::check, Anonymous, Vital, [];
+    "/grpc.health.v1.Health/Watch" lasting probes::watch, Anonymous, Vital, [];
 };
 
 async fn interruptible(call: Call, writing: impl Future<Output = Result<()>>) -> Result<()> {
@@ -181,6 +185,11 @@ pub(crate) struct MethodId(pub(crate) usize);
 impl MethodId {
     pub(crate) fn find(is_wanted: impl Fn(&Method) -> bool) -> Option<Self> {
         METHODS.iter().position(is_wanted).map(Self)
+    }
+
+    /// Method with this path in gRPC.
+    pub(crate) fn of_grpc(path: &str) -> Option<Self> {
+        Self::find(|method| method.path == path)
     }
 
     pub(crate) fn method(self) -> &'static Method {

@@ -11,6 +11,7 @@
 mod admin;
 mod audit;
 mod autopilot;
+mod calls;
 mod catalog;
 mod decode;
 mod encode;
@@ -51,6 +52,7 @@ mod watch;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
+        calls::{CallClass, classify},
         decode::{check_update, deregister},
         registration::{decode, encode},
     };

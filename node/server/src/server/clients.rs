@@ -23,7 +23,7 @@ use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 pub(super) use spine_registry::fair::counted_address;
 
-pub(super) use self::requests::{ClientRequests, client_of, has_priority};
+pub(super) use self::requests::{ClientRequests, client_of};
 
 /// Body of a response with a guard that is dropped when the body has been sent, or the client is gone.
 struct GuardedBody<G> {

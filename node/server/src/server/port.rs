@@ -16,7 +16,7 @@ use hyper_util::{
 };
 use spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
 use spine_native::internal::feed::FOLLOW;
-use spine_registry::memory::with_priority;
+use spine_registry::{internal::route::Priority, memory::with_priority};
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
     preface::Prefaced,
@@ -32,15 +32,13 @@ use tower_http::timeout::TimeoutBody;
 
 use super::{
     authority::AnyAuthority,
-    clients::{
-        gate::{Admission, ConnectionPermit, PortGate, Refusal, Reserves},
-        has_priority,
-    },
+    clients::gate::{Admission, ConnectionPermit, PortGate, Refusal, Reserves},
     corked::Corked,
     handshakes::Handshakes,
     large_head::ExplainedSocket,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     paced::{Paced, Turn},
+    priority,
     refusals::RefusalLog,
     router::{PortRouter, PortService, tls_required},
     unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
@@ -72,6 +70,14 @@ impl Protocol {
         match self {
             Self::Http1 => Reserves::All,
             Self::Http2 | Self::Etcd => Reserves::Shared,
+        }
+    }
+
+    fn priority<B>(self, request: &Request<B>) -> Priority {
+        match self {
+            Self::Http1 => priority::of_http(request),
+            Self::Http2 => priority::of_grpc(request),
+            Self::Etcd => priority::of_etcd(request),
         }
     }
 
@@ -287,14 +293,19 @@ async fn connection(
         let backlog = backlog.clone();
         // Clients of etcd's gateway, such as etcd3gw, take each chunk of a watch for one message.
         let reads_chunks = etcd.is_some() && request.version() < Version::HTTP_2;
-        let Admission { result, closing } = permit.admit(&client, limited_path(protocol, &request));
+        let priority = protocol.priority(&request);
+        let Admission { result, closing } = permit.admit(&client, priority);
         request.extensions_mut().insert(client);
+        // Most requests are spared the allocation.
+        if priority != Priority::Ordinary {
+            request.extensions_mut().insert(priority);
+        }
         let response = if let Err(refusal) = &result {
             metrics.client_refused(refusal.limit());
             Either::Left(future::ok(protocol.refuse(request, refusal)))
         } else {
             of_calls.count_reserved();
-            Either::Right(answer(router, request, protocol))
+            Either::Right(answer(router, request, protocol, priority))
         };
         let memory = result.ok().flatten();
         response.map_ok(move |mut response| {
@@ -379,6 +390,7 @@ fn answer(
     mut router: PortService,
     request: Request<Incoming>,
     protocol: Protocol,
+    priority: Priority,
 ) -> impl Future<Output = Result<Response, Infallible>> {
     let request = match request.version() {
         // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for
@@ -392,11 +404,5 @@ fn answer(
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };
     // A router is always ready, so `poll_ready` isn't needed.
-    with_priority(has_priority(limited_path(protocol, &request)), router.call(request))
-}
-
-/// Path by which the limits judge a request. On an HTTP port, the feed takes the place of an agent's beats.
-fn limited_path<B>(protocol: Protocol, request: &Request<B>) -> &str {
-    let path = request.uri().path();
-    if protocol == Protocol::Http1 && path == FOLLOW { spine_consul::host::path::SERVERS } else { path }
+    with_priority(priority.is_served_in_shortage(), router.call(request))
 }

@@ -29,12 +29,12 @@ use crate::{
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/agent/host" GET host;
-    "/v1/agent/monitor" GET super::monitor::follow;
-    "/v1/agent/reload" PUT reload;
-    "/v1/agent/leave" PUT leave;
-    "/v1/agent/join/" PUT join;
-    "/v1/agent/force-leave/" PUT force_leave;
+    "/v1/agent/host" GET host as MACHINE_READ;
+    "/v1/agent/monitor" GET super::monitor::follow as MACHINE_READ;
+    "/v1/agent/reload" PUT reload as WRITE;
+    "/v1/agent/leave" PUT leave as WRITE;
+    "/v1/agent/join/" PUT join as MACHINE_WRITE;
+    "/v1/agent/force-leave/" PUT force_leave as MACHINE_WRITE;
 };
 
 /// Server process, as the Consul API controls it.

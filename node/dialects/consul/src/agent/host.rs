@@ -28,14 +28,14 @@ use crate::{
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    (path::REGISTER) PUT register;
-    (path::LEASE) PUT renew;
-    (path::SHUTDOWN) PUT shut_down;
-    (path::STATE) GET state;
-    (path::SERVERS) GET server_list::answer;
-    (path::CHECKS) GET checks;
-    (path::REPORT) PUT report;
-    (path::CONTROL) PUT control;
+    (path::REGISTER) PUT register as HOST_WRITE;
+    (path::LEASE) PUT renew as HOST_RENEWAL;
+    (path::SHUTDOWN) PUT shut_down as HOST_WRITE;
+    (path::STATE) GET state as HOST_QUERY;
+    (path::SERVERS) GET server_list::answer as HOST_READ;
+    (path::CHECKS) GET checks as HOST_QUERY;
+    (path::REPORT) PUT report as HOST_WRITE;
+    (path::CONTROL) PUT control as WRITE;
 };
 
 /// Check that is the lease of a host, as Consul calls it.

@@ -24,15 +24,13 @@ use spine_registry::{
     Error,
     excess::Excess,
     fair::Client,
+    internal::route::Priority,
     memory::{Budget, REQUEST_BYTES, Reservation, Use},
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{
-    places::{Place, Places, may_take},
-    requests::{has_priority, is_of_host},
-};
+use super::places::{Place, Places, may_take};
 use crate::{
     limits::{
         HEAD_TIME_MAX, KEPT_CONNECTIONS_PARTS, RENEWAL_CONNECTIONS_MAX, RESERVE_CONNECTIONS_MAX,
@@ -258,13 +256,16 @@ impl PortGate {
 }
 
 impl ConnectionPermit {
-    /// Decides about a request to a path. Its `sender` may be a credential, and so differ from the connection's client.
-    pub fn admit(&self, sender: &Client, path: &str) -> Admission {
+    /// Decides about a request. Its `sender` may be a credential, and so differ from the connection's client.
+    pub fn admit(&self, sender: &Client, priority: Priority) -> Admission {
         let mut state = self.state.lock();
         let exceeded = self.check_room(&mut state).err();
         // Only a host's agent may keep a place in its address's reserve. Programs could hold all of them.
-        let is_of_program = matches!(exceeded, Some(Refusal::Address(_))) && !is_of_host(path);
-        if exceeded.is_some() && has_priority(path) && (state.kept_until.is_none() || !is_of_program) {
+        let is_of_program = matches!(exceeded, Some(Refusal::Address(_))) && !priority.is_of_host();
+        if exceeded.is_some()
+            && priority.is_served_in_shortage()
+            && (state.kept_until.is_none() || !is_of_program)
+        {
             state.kept_until = Some(Instant::now() + HEAD_TIME_MAX);
         }
         drop(state);
@@ -275,7 +276,9 @@ impl ConnectionPermit {
         };
         let result =
             match exceeded.map_or_else(|| self.gate.reserve(sender, Use::Requests, REQUEST_BYTES), Err) {
-                Err(_) if has_priority(path) => Ok(self.gate.count(sender, Use::Requests, REQUEST_BYTES)),
+                Err(_) if priority.is_served_in_shortage() => {
+                    Ok(self.gate.count(sender, Use::Requests, REQUEST_BYTES))
+                }
                 result => result,
             };
         Admission { result, closing }

@@ -10,9 +10,10 @@ use axum::{
     response::Response,
 };
 use parking_lot::Mutex;
-use spine_consul::host::{FOLLOW, path};
 use spine_core::Dialect;
-use spine_registry::{Registry, access::Sender, client_address, excess::Excess, fair::Client};
+use spine_registry::{
+    Registry, access::Sender, client_address, excess::Excess, fair::Client, internal::route::Priority,
+};
 
 use super::{
     GuardedBody,
@@ -22,55 +23,8 @@ use super::{
 use crate::{
     config::ClientLimits,
     limits::HOST_QUERIES_MAX,
-    server::{listen::ClientAddress, ops::ServerHandles},
+    server::{listen::ClientAddress, ops::ServerHandles, priority::is_monitoring},
 };
-
-/// Paths of the calls that a host agent makes on its own behalf, and that wait for nothing.
-const HOST_CALLS: [&str; 5] = [path::REGISTER, path::LEASE, path::SHUTDOWN, path::SERVERS, path::REPORT];
-/// Paths of its blocking queries. Anybody may ask them, so an address has only a few exempt ones.
-const HOST_QUERIES: [&str; 2] = [path::STATE, path::CHECKS];
-
-/// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as
-/// heartbeats, renewals of leases and sessions, and what monitoring asks.
-const EXEMPT: [&str; 16] = [
-    "/v1/agent/service/register",
-    "/v1/agent/check/pass/",
-    "/v1/agent/check/warn/",
-    "/v1/agent/check/fail/",
-    "/v1/agent/check/update/",
-    "/v1/session/renew/",
-    "/spine.v1.Catalog/Register",
-    "/spine.v1.Health/UpdateCheck",
-    "/spine.v1.Lease/Renew",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/v3/lease/keepalive",
-    "/health",
-    "/grpc.health.v1.Health/",
-    "/livez",
-    "/readyz",
-    "/metrics",
-];
-
-/// True if no limit for clients refuses the requests to a path.
-fn is_exempt(path: &str) -> bool {
-    HOST_CALLS.contains(&path) || EXEMPT.iter().any(|exempt| path.starts_with(exempt))
-}
-
-/// True for the requests that a host's agent makes on its own behalf.
-pub(super) fn is_of_host(path: &str) -> bool {
-    HOST_CALLS.contains(&path) || HOST_QUERIES.contains(&path)
-}
-
-/// True for renewals, and for the requests by which an agent learns of its host.
-pub(in crate::server) fn has_priority(path: &str) -> bool {
-    is_exempt(path) || is_of_host(path)
-}
-
-/// True for the blocking queries of a host agent, and for its stream of the servers.
-fn is_host_query(request: &Request) -> bool {
-    let path = request.uri().path();
-    HOST_QUERIES.contains(&path) || (path == path::SERVERS && request.headers().contains_key(FOLLOW))
-}
 
 /// Limits for the requests of each client, in all dialects together.
 #[derive(Clone)]
@@ -128,10 +82,7 @@ impl ClientRequests {
 impl LimitedDialect {
     /// Takes one of the exempt places for a blocking query of a host. `None` if the request counts as usual.
     fn begin_host_query(&self, request: &Request) -> Option<Place> {
-        // Only agents follow the feed on an HTTP port.
-        let is_feed =
-            self.dialect == Dialect::Consul && request.uri().path() == spine_native::internal::feed::FOLLOW;
-        if !is_feed && !is_host_query(request) {
+        if request.extensions().get() != Some(&Priority::HostQuery) {
             return None;
         }
         let ConnectInfo(address) = request.extensions().get::<ConnectInfo<SocketAddr>>()?;
@@ -140,13 +91,12 @@ impl LimitedDialect {
 
     /// Counts a request. `None` if it is exempt.
     fn begin(&self, request: &Request) -> Result<Option<OpenRequest>, Excess> {
-        let path = request.uri().path();
-        // DNS questions that an agent passes on have no limit, like those at the DNS port.
-        if (is_exempt(path) && !is_host_query(request)) || path == path::DNS {
-            return Ok(None);
+        // The port has named the priority and the client.
+        match request.extensions().get() {
+            Some(Priority::Unmetered | Priority::Vital | Priority::HostCall) => return Ok(None),
+            Some(Priority::Ordinary | Priority::HostQuery) | None => {}
         }
         let ClientRequests { usage, handles, .. } = &self.requests;
-        // The port has named the client.
         let client = request.extensions().get().cloned().unwrap_or(Client::Others);
         let client = usage.lock().begin(client, handles.clock.monotonic())?;
         Ok(Some(OpenRequest { usage: usage.clone(), client }))
@@ -188,7 +138,7 @@ pub(in crate::server) fn client_of<B>(
             spine_consul::credential_of(request.uri(), request.headers())
         }
     };
-    if credential.is_none() || matches!(request.uri().path(), "/livez" | "/readyz" | "/metrics") {
+    if credential.is_none() || is_monitoring(request.uri().path()) {
         // Without a look at the state, for which `/livez` would wait while a snapshot is installed.
         let address = request.extensions().get::<ConnectInfo<SocketAddr>>();
         return address

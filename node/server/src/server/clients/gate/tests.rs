@@ -4,9 +4,9 @@ use spine_registry::memory::MemoryLimit;
 
 use super::*;
 
-const READ: &str = "/v1/kv/a";
-const RENEWAL: &str = "/v1/session/renew/a";
-const HOST_RENEWAL: &str = "/v1/spine/host/lease";
+const READ: Priority = Priority::Ordinary;
+const RENEWAL: Priority = Priority::Vital;
+const HOST_RENEWAL: Priority = Priority::HostCall;
 
 fn address(host: u8) -> Client {
     Client::Address([10, 0, 0, host].into())
@@ -34,8 +34,8 @@ fn in_reserve(permits: &[ConnectionPermit]) -> usize {
 }
 
 /// Name of the limit that refuses a request, and the fate of its connection.
-fn treatment(permit: &ConnectionPermit, path: &str) -> (Option<&'static str>, Closing) {
-    let Admission { result, closing } = permit.admit(&permit.client, path);
+fn treatment(permit: &ConnectionPermit, priority: Priority) -> (Option<&'static str>, Closing) {
+    let Admission { result, closing } = permit.admit(&permit.client, priority);
     (result.err().map(|refusal| refusal.limit()), closing)
 }
 
@@ -49,7 +49,7 @@ fn an_address_beyond_its_limit_gets_a_few_connections_for_renewals() {
     assert_eq!(treatment(&port.open(&address(2), None).unwrap(), READ), (None, Closing::Never));
     let reserve = open.pop().unwrap();
     assert_eq!(
-        [READ, RENEWAL, HOST_RENEWAL].map(|path| treatment(&reserve, path)),
+        [READ, RENEWAL, HOST_RENEWAL].map(|priority| treatment(&reserve, priority)),
         [(Some("connections"), Closing::Always), (None, Closing::Always), (None, Closing::OnError)]
     );
     open.clear();
@@ -60,9 +60,9 @@ fn an_address_beyond_its_limit_gets_a_few_connections_for_renewals() {
 async fn a_connection_stays_in_a_reserve_only_while_it_brings_renewals() {
     let port = port(ConnectionGate::new(Some(1), many_files), Reserves::All);
     let ordinary = port.open(&address(1), None).unwrap();
-    for (path, expected) in [(READ, RESERVE_SILENCE_MAX), (HOST_RENEWAL, HEAD_TIME_MAX)] {
+    for (priority, expected) in [(READ, RESERVE_SILENCE_MAX), (HOST_RENEWAL, HEAD_TIME_MAX)] {
         let reserve = port.open(&address(1), None).unwrap();
-        treatment(&reserve, path);
+        treatment(&reserve, priority);
         let began = Instant::now();
         reserve.until_evicted().await;
         assert_eq!(began.elapsed(), expected);
@@ -116,7 +116,10 @@ fn a_flood_leaves_open_files_to_other_addresses_and_to_everything_else() {
 async fn a_connection_with_a_kept_file_is_closed_once_its_client_can_get_another() {
     let port = port(ConnectionGate::new(None, many_files), Reserves::All);
     let reserve = port.open(&address(1), Some(Descriptor(many_files().for_clients()))).unwrap();
-    assert_eq!([READ, HOST_RENEWAL].map(|path| treatment(&reserve, path).0), [Some("open_files"), None]);
+    assert_eq!(
+        [READ, HOST_RENEWAL].map(|priority| treatment(&reserve, priority).0),
+        [Some("open_files"), None]
+    );
     let began = Instant::now();
     reserve.until_evicted().await;
     assert_eq!(began.elapsed(), RESERVE_SILENCE_MAX);
