@@ -46,6 +46,8 @@ pub struct Hub {
     link_confirmations: LinkConfirmations,
     #[cfg(feature = "dialects")]
     publisher: crate::feed::PublisherSlot,
+    #[cfg(feature = "dialects")]
+    workers: crate::workers::Workers,
 }
 
 /// Tickets by topic. A ticket has an entry for each topic of its interest.
@@ -133,13 +135,16 @@ impl Hub {
 
     fn with_limits(state: State, waiting_max: usize, memory: Budget) -> Self {
         memory.follow(&state);
+        let workload = Workload::default();
         Self {
+            #[cfg(feature = "dialects")]
+            workers: crate::workers::Workers::new(&workload),
             newest: RwLock::new(Some(Arc::new(state))),
             waiters: Mutex::default(),
             waiting_max,
             memory,
             spools: Spools::default(),
-            workload: Workload::default(),
+            workload,
             link_confirmations: LinkConfirmations::default(),
             #[cfg(feature = "dialects")]
             publisher: crate::feed::PublisherSlot::default(),
@@ -162,6 +167,13 @@ impl Hub {
     #[doc(hidden)]
     pub fn workload(&self) -> &Workload {
         &self.workload
+    }
+
+    /// Threads of this server for large requests and long responses.
+    #[cfg(feature = "dialects")]
+    #[doc(hidden)]
+    pub fn workers(&self) -> &crate::workers::Workers {
+        &self.workers
     }
 
     /// Place of this server for the file of a restore.

@@ -96,7 +96,7 @@ pub const PREPARED_MAX: usize = 16;
 /// Requests in the queue for compiling, including those that run. Requests with costly filters have a second
 /// queue of this length. Beyond it, the client with the most of them loses its newest.
 pub const COSTLY_REQUESTS_MAX: usize = 1_024;
-/// New requests that wait for a thread for their long response, in each API. Beyond it, the client with the most
+/// New requests that wait for a thread for their long response. Beyond it, the client with the most
 /// of them loses its newest.
 pub const LONG_RESPONSES_WAITING_MAX: usize = 8_192;
 /// Clients whose work is counted by name. Beyond it, the half with the least work is forgotten.

@@ -63,6 +63,13 @@ pub trait Registry: Send + Sync + 'static {
         self.hub().workload()
     }
 
+    /// Threads of this server for large requests and long responses.
+    #[cfg(feature = "dialects")]
+    #[doc(hidden)]
+    fn workers(&self) -> &crate::workers::Workers {
+        self.hub().workers()
+    }
+
     /// Access control of this server. A [`View`](crate::View) restricts its answers with it.
     fn access(&self) -> &Arc<AccessControl>;
 

@@ -1,13 +1,15 @@
 //! Threads for large requests and long responses, for which the threads that serve all clients must not wait.
 
-use std::num::NonZero;
+use std::{num::NonZero, sync::Arc};
 
 use futures::FutureExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     Error,
     compiling::{WorkQueue, run_in_turn},
-    fair::{Client, Workload},
+    fair::{Client, Turns, Workload},
+    internal::filter::FilterThreads,
     limits::{self, REQUEST_DEADLINE},
 };
 
@@ -17,6 +19,7 @@ tokio::task_local! {
 }
 
 /// Few threads that take the long work of clients in turn, so that its intermediate forms exist only while it runs.
+/// A server has one of these for all its dialects. Work that has a turn must not wait for another of the same queue.
 pub struct Workers {
     /// Has threads of its own, so that a large write doesn't wait for long reads.
     decoding: WorkQueue,
@@ -24,6 +27,11 @@ pub struct Workers {
     costly: WorkQueue,
     /// The same for work of milliseconds.
     brief: WorkQueue,
+    /// A filter keeps its compiled patterns while it waits, so fewer of them may wait than in the other queues.
+    pub filters: FilterThreads,
+    /// Turns on the serving threads between the pieces of long responses. They pass within microseconds.
+    pub sending: Turns,
+    snapshots: Arc<Semaphore>,
 }
 
 /// Time that a long response may take. Each kind has threads of its own.
@@ -41,7 +49,7 @@ pub fn half_of_the_processors() -> usize {
 }
 
 /// Creates a queue for long responses, with threads of its own.
-pub fn long_responses(workload: &Workload) -> WorkQueue {
+fn long_responses(workload: &Workload) -> WorkQueue {
     WorkQueue::with_limit(
         "requests for long responses",
         half_of_the_processors(),
@@ -51,15 +59,28 @@ pub fn long_responses(workload: &Workload) -> WorkQueue {
 }
 
 impl Workers {
-    /// Creates the threads of one API.
-    pub fn new(workload: &Workload) -> Self {
+    pub(crate) fn new(workload: &Workload) -> Self {
         // With a second thread, one slow request doesn't stop all others.
         let decoding = WorkQueue::new("large requests", half_of_the_processors().max(2));
         Self {
             decoding: decoding.with_patience(REQUEST_DEADLINE).counted_in(workload),
             costly: long_responses(workload),
             brief: long_responses(workload),
+            filters: FilterThreads::new(workload),
+            sending: Turns::new(half_of_the_processors(), 0).counted_in(workload),
+            snapshots: Semaphore::new(limits::SNAPSHOTS_SENT_MAX).into(),
         }
+    }
+
+    /// Permit to send a snapshot. Callers check the sender's rights first, so that no stranger holds one.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`] if too many are being sent.
+    pub fn begin_snapshot(&self) -> Result<OwnedSemaphorePermit, Error> {
+        self.snapshots.clone().try_acquire_owned().map_err(|_| Error::Overloaded {
+            what: "snapshots in progress".into(),
+            limit: limits::SNAPSHOTS_SENT_MAX as u64,
+        })
     }
 
     /// Runs the handling of a large request on another thread until it first waits. That part decodes the
@@ -106,7 +127,8 @@ impl Workers {
         self.queue(effort).run(client, work).await
     }
 
-    fn queue(&self, effort: Effort) -> &WorkQueue {
+    /// Queue for work of this effort.
+    pub fn queue(&self, effort: Effort) -> &WorkQueue {
         match effort {
             Effort::Brief => &self.brief,
             Effort::Costly => &self.costly,

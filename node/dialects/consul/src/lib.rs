@@ -77,10 +77,7 @@ use spine_core::{LeaseId, NodeName, Ttl, WallTime};
 use spine_model::{duration, filter, moment};
 pub use spine_model::{filter::SubsetFilter, rules::decode_rules};
 pub use spine_registry::login::NOTATION;
-use spine_registry::{
-    draw::LeaseIdGenerator, fair::Turns, mesh::ca::Leaves, objects::ObjectHost, registry::Registry,
-    workers::half_of_the_processors,
-};
+use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectHost, registry::Registry};
 
 pub use self::{
     agent::{
@@ -97,7 +94,7 @@ pub use self::{
     routes::routes,
     session::lifetime::is_short_session,
 };
-use self::{cache::Cache, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding};
+use self::{cache::Cache, shared::SharedResponses, wire::Encoding};
 
 /// Release of Consul whose behaviour this API reproduces. Clients depend on it.
 pub const CONSUL_VERSION: &str = "1.22.0";
@@ -207,7 +204,6 @@ impl ConsulService {
     fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
         Self(Arc::new(Dialect {
             answers: SharedResponses::new(&*registry),
-            sending: Turns::new(half_of_the_processors(), 0).counted_in(registry.workload()),
             registry,
             settings,
             root_encoding,
@@ -215,7 +211,6 @@ impl ConsulService {
             drawn: AtomicU64::new(0),
             leases: LeaseIdGenerator::default(),
             leaves: Leaves::default(),
-            snapshots: SnapshotPermits::default(),
             tokens: RwLock::default(),
         }))
     }
@@ -253,13 +248,10 @@ struct Dialect {
     root_encoding: Encoding,
     cache: Cache,
     answers: SharedResponses,
-    /// Limits how many long responses write a piece at the same time.
-    sending: Turns,
     /// Count of the numbers that [`Dialect::draw`] has returned.
     drawn: AtomicU64,
     leases: LeaseIdGenerator,
     leaves: Leaves,
-    snapshots: SnapshotPermits,
     tokens: RwLock<ServerTokens>,
 }
 

@@ -10,7 +10,7 @@ pub use spine_model::limits::{
 };
 pub use spine_registry::limits::RESTORED_FILE_QUOTAS;
 pub(crate) use spine_registry::limits::{
-    BODY_BYTES_MAX, BODY_TIME_MAX, PAGE_ROWS_MAX, SNAPSHOT_PAUSE_MAX, SNAPSHOTS_SENT_MAX, UNCHECKED_BYTES_MAX,
+    BODY_BYTES_MAX, BODY_TIME_MAX, PAGE_ROWS_MAX, SNAPSHOT_PAUSE_MAX, UNCHECKED_BYTES_MAX,
 };
 
 /// Size limit of a body on the mount `/hex`, in bytes: the largest value in hexadecimal, with the JSON around

@@ -140,7 +140,8 @@ impl Reply {
         if let Some(body) = whole {
             return Ok(Self { body, ..self });
         }
-        let pieces = list.send(hold(memory), memory, dialect.sending.clone(), client.clone())?;
+        let pieces =
+            list.send(hold(memory), memory, dialect.registry.workers().sending.clone(), client.clone())?;
         Ok(Self::stream(JSON, pieces).with_all(self.headers).with(header::VARY, ACCEPT_ENCODING))
     }
 

@@ -255,7 +255,7 @@ pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<
     }
     let policy = forbidden::default_policy(&*dialect.registry);
     let reply = reply.with(DEFAULT_ACL_POLICY, HeaderValue::from_static(policy));
-    reply.into_response(&dialect.sending, &client)
+    reply.into_response(&dialect.registry.workers().sending, &client)
 }
 
 /// Client of a request. The port of a server has named it already.
@@ -351,7 +351,7 @@ async fn handle_costly(mut call: Call, route: &Route, method: &'static RouteMeth
     call.params.filter = Some(filter.clone());
     let _cancellation = Cancellation(filter.clone());
     let dialect = call.dialect.clone();
-    let queue = dialect.answers.filters.queue(&filter, true);
+    let queue = dialect.registry.workers().filters.queue(&filter, true);
     let reply = if let Some(queue) = queue.filter(|_| class.filtering == Filtering::InHandler) {
         let runtime = tokio::runtime::Handle::current();
         let client = Client::of(call.registry(), &call.context(Consistency::Stale));
@@ -373,7 +373,7 @@ impl Call {
     /// Compiles the regular expressions of a filter, if the sender may read something.
     pub(super) async fn compile_filter(&self, text: &str) -> Result<RequestFilter, Failure> {
         let cx = self.context(Consistency::Linearizable);
-        Ok(self.dialect.answers.filters.compile(self.registry(), &cx, text).await?)
+        Ok(self.dialect.registry.workers().filters.compile(self.registry(), &cx, text).await?)
     }
 }
 

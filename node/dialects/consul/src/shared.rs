@@ -28,12 +28,11 @@ use spine_registry::{
     access::RightsId,
     compiling::{WorkQueue, run_in_turn},
     fair::{Client, Turn},
-    internal::filter::FilterThreads,
     memory::{Budget, HeldState, Reservation, Use},
     read::Read,
     registry::{Consistency, Error, Registry},
     view::View,
-    workers::long_responses,
+    workers::Effort,
 };
 use tokio::{
     sync::{Mutex as AsyncMutex, SetOnce, watch},
@@ -190,14 +189,10 @@ impl Drop for RightToMake<'_> {
     }
 }
 
-/// Recent responses, and the limit for creating long ones.
+/// Recent responses.
 #[derive(Debug)]
 pub(super) struct SharedResponses {
     recent: Mutex<RecentResponses>,
-    /// Threads that create long responses.
-    making: WorkQueue,
-    /// The same for costly filters.
-    pub(super) filters: FilterThreads,
 }
 
 /// Responses in two generations. When the young generation is full or has reached its age, it replaces the
@@ -218,11 +213,7 @@ struct RecentResponses {
 
 impl SharedResponses {
     pub(super) fn new(registry: &dyn Registry) -> Self {
-        Self {
-            recent: Mutex::new(RecentResponses::new(registry.memory())),
-            making: long_responses(registry.workload()),
-            filters: FilterThreads::new(registry.workload()),
-        }
+        Self { recent: Mutex::new(RecentResponses::new(registry.memory())) }
     }
 
     /// Returns the result of a query in this view, and its head for the view's sender. Changes of check
@@ -402,14 +393,15 @@ impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> O
     /// it to the next request. So does a stream, which only this one can get.
     async fn share(self, shared: &SharedResponse, whole_bytes_max: usize) -> Result<Reply, Error> {
         let dialect = self.call.dialect.clone();
-        let (answers, client, was_woken) = (&dialect.answers, self.client.clone(), self.was_woken);
+        let workers = dialect.registry.workers();
+        let client = self.client.clone();
         let is_large = self.held.is_some();
         let filter = self.call.params.filter.as_deref();
-        let queue = filter.and_then(|filter| answers.filters.queue(filter, is_large));
+        let queue = filter.and_then(|filter| workers.filters.queue(filter, is_large));
         let asker = shared.asker(&client);
         let _asking = asker.lock().await;
-        let queue = queue.or(is_large.then_some(&answers.making));
-        let (turn, _claim) = shared.claim(queue, &client, was_woken).await?;
+        let queue = queue.or(is_large.then(|| workers.queue(Effort::Brief)));
+        let (turn, _claim) = shared.claim(queue, &client, self.was_woken).await?;
         if let Some(reply) = shared.reply.get() {
             return Ok(reply.clone());
         }
@@ -422,7 +414,7 @@ impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> O
         if reply.is_stream() {
             shared.longer_than.fetch_max(whole_bytes_max, Ordering::Relaxed);
         } else if shared.reply.set(reply.clone()).is_ok() {
-            answers.recent.lock().grow(reply.len());
+            dialect.answers.recent.lock().grow(reply.len());
             *shared.askers.lock() = HashMap::new();
         }
         Ok(reply)
@@ -478,7 +470,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_claim_that_ends_without_a_response_passes_to_each_waiting_client() {
-        let (shared, queue) = (found(1, 1, 0), long_responses(&spine_registry::fair::Workload::default()));
+        let shared = found(1, 1, 0);
+        let queue = WorkQueue::new("requests", 1);
         let (turn, first) = shared.claim(Some(&queue), &Client::Local, false).await.expect("a turn");
         drop(turn);
         let claim = async |address: u8| {

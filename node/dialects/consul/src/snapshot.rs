@@ -13,12 +13,11 @@ use spine_core::{Answer, Feature, Index, StateSnapshot, WholeState};
 use spine_registry::{
     internal::snapshot_upload::{self, UploadError},
     read::Read,
-    registry::{Consistency, Error},
+    registry::Consistency,
     snapshot_file::{ArchiveMeta, ArchiveWriter, Head, Writer},
     view::View,
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
     task::{spawn_blocking, yield_now},
     time::timeout,
 };
@@ -39,24 +38,6 @@ pub(crate) static ROUTES: &[Route] = route_table! {
     "/v1/snapshot" GET save as READ, PUT without_body as WRITE;
 };
 
-/// Limits for snapshots in progress.
-pub(super) struct SnapshotPermits {
-    sending: Arc<Semaphore>,
-}
-
-impl Default for SnapshotPermits {
-    fn default() -> Self {
-        Self { sending: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)) }
-    }
-}
-
-fn permit(permits: &Arc<Semaphore>, what: &str, limit: usize) -> Result<OwnedSemaphorePermit, Error> {
-    permits
-        .clone()
-        .try_acquire_owned()
-        .map_err(|_| Error::Overloaded { what: what.into(), limit: limit as u64 })
-}
-
 /// Parts of a file that wait for the connection.
 const PARTS_AHEAD: usize = 4;
 
@@ -71,9 +52,7 @@ async fn save(call: Call) -> HandlerResult {
     };
     let requested = call.requested_view(&is_new).await?;
     let Answer { value: state, .. } = requested.view.ask(&WholeState)?;
-    // Taken after the rights are checked, so that no stranger holds one.
-    let permit =
-        permit(&call.dialect.snapshots.sending, "snapshots in progress", limits::SNAPSHOTS_SENT_MAX)?;
+    let permit = call.registry().workers().begin_snapshot()?;
     let held = requested.view.hold(call.registry().memory());
     let header = state.header();
     let status = call.registry().status();

@@ -45,11 +45,8 @@ pub(crate) struct Api {
     pub(crate) settings: Settings,
     pub(crate) counters: Counters,
     pub(crate) logins: Logins,
-    pub(crate) workers: Workers,
     /// Room for further watchers.
     pub(crate) watchers: Semaphore,
-    /// Room for further snapshots in progress.
-    pub(crate) snapshots: Semaphore,
     pub(crate) hashes: HashTurns,
     cluster_id: u64,
     node_id: u64,
@@ -71,17 +68,19 @@ impl Api {
         self.registry.memory()
     }
 
+    pub(crate) fn workers(&self) -> &Workers {
+        self.registry.workers()
+    }
+
     pub(crate) fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {
         let status = registry.status();
         Self {
-            workers: Workers::new(registry.workload()),
             registry,
             host,
             settings,
             counters: Counters::default(),
             logins: Logins::default(),
             watchers: Semaphore::new(limits::WATCHERS_MAX),
-            snapshots: Semaphore::new(spine_registry::limits::SNAPSHOTS_SENT_MAX),
             hashes: HashTurns::new(),
             cluster_id: xxhash_rust::xxh3::xxh3_64(status.cluster_id.as_bytes()).max(1),
             node_id: status.node_id,
@@ -106,7 +105,7 @@ impl Api {
             return Responses::one(&encoding, &message);
         }
         let client = Client::of(&*self.registry, cx);
-        Box::pin(self.workers.make(&client, Effort::Costly, move || Responses::one(&encoding, &message)))
+        Box::pin(self.workers().make(&client, Effort::Costly, move || Responses::one(&encoding, &message)))
             .await
     }
 
@@ -246,7 +245,7 @@ impl Call {
         }
         let (held, view) = (view.hold(self.api.memory()), view.clone());
         let client = view.client();
-        let asking = self.api.workers.try_make(&client, Effort::Costly, move || view.ask(&query));
+        let asking = self.api.workers().try_make(&client, Effort::Costly, move || view.ask(&query));
         unless_evicted(&held, async { Ok(asking.await??.value) }).await
     }
 

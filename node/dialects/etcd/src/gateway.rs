@@ -180,9 +180,9 @@ async fn streamed_json(
     if message.len() <= limits::INLINE_JSON_BYTES_MAX {
         return to_json(&definition, message);
     }
-    in_task(
-        async move { api.workers.make(&client, Effort::Costly, move || to_json(&definition, message)).await },
-    )
+    in_task(async move {
+        api.workers().make(&client, Effort::Costly, move || to_json(&definition, message)).await
+    })
     .await?
 }
 

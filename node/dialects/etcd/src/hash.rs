@@ -76,7 +76,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     let mut hashed = compacted;
     while hashed < revision {
         let step = move || (next_changes(&view, hashed.next(), revision), view);
-        let (next, same) = api.workers.make(&client, Effort::Brief, step).await;
+        let (next, same) = api.workers().make(&client, Effort::Brief, step).await;
         held.check()?;
         let (sum, through) = next?;
         response.hash = response.hash.wrapping_add(sum);

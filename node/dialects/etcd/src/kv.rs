@@ -86,7 +86,7 @@ impl RangePieces {
         encode: impl FnOnce(pb::RangeResponse) -> T + Send + 'static,
     ) -> Option<(T, Self)> {
         self.header?;
-        api.workers.make(client, Effort::Brief, move || Some((encode(self.next()?), self))).await
+        api.workers().make(client, Effort::Brief, move || Some((encode(self.next()?), self))).await
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Respo
     let headless = |piece| pb::RangeResponse { header: None, ..piece };
     let opening = {
         let encoding = encoding.clone();
-        api.workers.make(&client, Effort::Costly, move || -> Result<_> {
+        api.workers().make(&client, Effort::Costly, move || -> Result<_> {
             let rest: usize = pieces.clone().map(|piece| headless(piece).encoded_len()).sum();
             let prefix = encoding.prefix(first.encoded_len() + rest)?;
             Ok(([prefix, encoding.range_piece(&first)?].concat(), pieces))
@@ -217,7 +217,10 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Responses
     }
     let result = execute(&call, txn).await?;
     if call.encoding.is_long(result_bytes(&result)) {
-        return api.workers.make(&call.client(), Effort::Costly, move || txn_response(&call, &result)).await;
+        return api
+            .workers()
+            .make(&call.client(), Effort::Costly, move || txn_response(&call, &result))
+            .await;
     }
     txn_response(&call, &result)
 }
@@ -236,7 +239,10 @@ async fn read_txn(call: Call, txn: NestedTxn) -> Result<Responses> {
             return txn_response(&call, &result);
         }
         let _reserved = memory.reserve(&call.client(), Use::Responses, call.encoding.memory(bytes)).await?;
-        return api.workers.make(&call.client(), Effort::Costly, move || txn_response(&call, &result)).await;
+        return api
+            .workers()
+            .make(&call.client(), Effort::Costly, move || txn_response(&call, &result))
+            .await;
     }
     let (held, client) = (view.hold(memory), call.client());
     let rows_bytes = TXN_ROW_BYTES * view.ask(&RowsOfTxn(&txn))?.value;
@@ -248,7 +254,7 @@ async fn read_txn(call: Call, txn: NestedTxn) -> Result<Responses> {
             reserved.try_resize(rows_bytes + call.encoding.memory(result_bytes(&result)))?;
             txn_response(&call, &result)
         };
-        api.workers.try_make(&client, Effort::Costly, respond).await?
+        api.workers().try_make(&client, Effort::Costly, respond).await?
     };
     unless_evicted(&held, responding).await
 }

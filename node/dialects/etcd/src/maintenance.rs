@@ -99,8 +99,7 @@ pub(crate) async fn defragment(call: Call, _: pb::DefragmentRequest) -> Result<p
 pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox) -> Result<()> {
     let view = call.clone().serializable(true).consistent_view().await?;
     let state = view.ask(&WholeState)?.value;
-    // Taken after the rights are checked, so that no stranger holds one.
-    let _room = call.api.snapshots.try_acquire().map_err(|_| status::too_many_requests())?;
+    let _permit = call.api.workers().begin_snapshot().map_err(|_| status::too_many_requests())?;
     let held = view.hold(call.api.memory());
     unless_evicted(&held, send_snapshot(&call, &state, &mut out)).await
 }

@@ -222,7 +222,7 @@ async fn handle_large<T: Send + 'static>(
     handling: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     call.precheck(&call.method.demand()).await?;
-    call.api.workers.begin(&call.client(), handling).await?
+    call.api.workers().begin(&call.client(), handling).await?
 }
 
 /// Runs a future that waits for a turn in a task, which ends when this is dropped. A stream isn't polled

@@ -17,10 +17,7 @@ use spine_registry::{
     registry::{AdminCommand, AdminOutcome, Context, Error, Registry},
     upgrade::UpgradeStatus,
 };
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::{Request, Response, Status};
 
 use super::{Api, Host, consistency, status};
@@ -35,12 +32,11 @@ type Parts = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
 #[derive(Clone)]
 pub(super) struct Administration {
     api: Api,
-    permits: Arc<Semaphore>,
 }
 
 impl Administration {
     pub(super) fn new(api: Api) -> Self {
-        Self { api, permits: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)) }
+        Self { api }
     }
 
     /// Server process that contains the registry.
@@ -59,12 +55,7 @@ impl Administration {
     async fn begin(&self, cx: &Context) -> Result<(SnapshotSender, v1::SnapshotStart), Error> {
         let view = self.api.registry.consistent_view(cx).await?;
         let state = view.ask(&WholeState)?.value;
-        // Taken after the rights are checked, so that no stranger holds one.
-        let permit = self.permits.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| Error::Overloaded {
-            what: "snapshots in progress".into(),
-            limit: limits::SNAPSHOTS_SENT_MAX as u64,
-        })?;
+        let permit = self.api.workers().begin_snapshot()?;
         let header = state.header();
         let node = self.api.registry.status();
         let start = v1::SnapshotStart {

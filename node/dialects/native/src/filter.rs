@@ -81,7 +81,7 @@ impl Api {
                 .answer_from(view, Effort::Brief, query, move |value, header| respond(value, &all, header))
                 .await;
         }
-        let compiled = Arc::new(self.filters.compile(&*self.registry, cx, expression).await?);
+        let compiled = Arc::new(self.workers().filters.compile(&*self.registry, cx, expression).await?);
         let _cancellation = Cancellation(compiled.clone());
         let filter = compiled.for_fields(selectors.fields);
         let filter = filter.map_err(|error| Rejection::Invalid(format!("invalid filter: {error}").into()))?;
@@ -90,9 +90,9 @@ impl Api {
         let (is_large, client) = (view.is_large(&query), view.client());
         let api = self.clone();
         let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, &filter, header));
-        let response = match self.filters.queue(&compiled, is_large) {
+        let response = match self.workers().filters.queue(&compiled, is_large) {
             Some(queue) => queue.run(&client, work).await?,
-            None if is_large => self.workers.try_make(&client, Effort::Brief, work).await?,
+            None if is_large => self.workers().try_make(&client, Effort::Brief, work).await?,
             None => work(),
         }?;
         // A filter without steps left keeps no row, so the page would lack some.

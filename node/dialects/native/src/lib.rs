@@ -83,7 +83,6 @@ use spine_registry::{
     cut_off::FailFast,
     draw::LeaseIdGenerator,
     grpc_status as status,
-    internal::filter::FilterThreads,
     mesh::{ConfigDecoder, ca::Leaves},
     objects::ObjectHost,
     overview::Upkeep,
@@ -179,14 +178,11 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
 
 /// The same with further services, which get the same guards. Each of their calls must take a single message.
 pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Routes {
-    let workload = registry.workload().clone();
     let api = Api {
         registry: Arc::new(FailFast(registry)),
         settings: Arc::new(settings),
         draw: Arc::default(),
         leaves: Arc::default(),
-        workers: Arc::new(Workers::new(&workload)),
-        filters: Arc::new(FilterThreads::new(&workload)),
     };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
@@ -274,11 +270,13 @@ struct Api {
     settings: Arc<Settings>,
     draw: Arc<LeaseIdGenerator>,
     leaves: Arc<Leaves>,
-    workers: Arc<Workers>,
-    filters: Arc<FilterThreads>,
 }
 
 impl Api {
+    fn workers(&self) -> &Workers {
+        self.registry.workers()
+    }
+
     /// Splits a request into its context (caller, deadline) and its message.
     fn open<T>(&self, request: Request<T>) -> (Context, T) {
         let cx = context_within(&request, self.settings.deadline, self.settings.deadline_max);
@@ -335,7 +333,7 @@ impl Api {
         let api = self.clone();
         let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, header));
         match client {
-            Some(client) => self.workers.try_make(&client, effort, work).await?,
+            Some(client) => self.workers().try_make(&client, effort, work).await?,
             None => work(),
         }
     }

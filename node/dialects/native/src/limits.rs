@@ -5,7 +5,7 @@ use std::time::Duration;
 
 pub(crate) use spine_registry::limits::{
     BODY_TIME_MAX, LOCK_WAIT_MAX, PAGE_ROWS_MAX, REQUEST_DEADLINE, REQUEST_DEADLINE_MAX, SNAPSHOT_PAUSE_MAX,
-    SNAPSHOTS_SENT_MAX, UNCHECKED_BYTES_MAX,
+    UNCHECKED_BYTES_MAX,
 };
 
 /// Size limit of a received gRPC message, in bytes: four times the largest value.

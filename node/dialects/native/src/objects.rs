@@ -32,7 +32,7 @@ impl Objects for Api {
         let rows = self.objects(cx.clone()).list(kind, &request.after).await?;
         let tables = self.tables_of_tokens(&cx, kind == ObjectKind::Governance(GovernanceKind::Token));
         let first_page = move || page::cut(rows.map(|row| encoded(row, tables.as_ref())), page::limit(0));
-        let (objects, more) = self.workers.try_make(&client, Effort::Brief, first_page).await?;
+        let (objects, more) = self.workers().try_make(&client, Effort::Brief, first_page).await?;
         Ok(Response::new(v1::ListObjectsResponse { objects, more }))
     }
 

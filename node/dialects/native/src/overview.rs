@@ -37,7 +37,7 @@ impl v1::overview_server::Overview for Api {
         let full = overview::full_state(&view, &*self.registry);
         let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref(), CHANGES_SHOWN);
         // It mustn't wait behind clients' costly work, least of all while many checks fail.
-        let found = self.workers.make(&client, Effort::Brief, read).await?;
+        let found = self.workers().make(&client, Effort::Brief, read).await?;
         // A service that is down must not also be called degraded.
         let is_shown = |it: &&Failure| {
             let has_outage =
@@ -81,7 +81,7 @@ impl v1::overview_server::Overview for Api {
         let view = self.registry.newest_view(&cx);
         let (wall, stale) = (view.wall(), self.registry.status().leader.is_none());
         let found = self
-            .workers
+            .workers()
             .make(&view.client(), Effort::Brief, move || history::of_service(&view, &service, limit))
             .await?;
         Ok(Response::new(v1::GetServiceHistoryResponse {

@@ -11,7 +11,7 @@ use spine_registry::{
     fair::Client,
     read::Read,
     registry::{Context, Error, Registry},
-    workers::{Effort, Workers},
+    workers::Effort,
 };
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -25,7 +25,6 @@ pub(super) type Pages = Pin<Box<dyn Stream<Item = Result<v1::ScanResponse, Statu
 /// State of a scan between two pages.
 pub(super) struct Scan {
     registry: Arc<dyn Registry>,
-    workers: Arc<Workers>,
     cx: Context,
     /// Query for the next page.
     rest: FirstKeysAt,
@@ -46,7 +45,6 @@ impl Scan {
         rest.limit = limits::PAGE_ROWS_MAX + 1;
         Ok(Self {
             registry: api.registry.clone(),
-            workers: api.workers.clone(),
             cx,
             rest,
             keys_only: request.keys_only,
@@ -69,14 +67,15 @@ impl Scan {
     /// Reads the first page at once, because most scans have no other. Later ones wait for the client's turn.
     async fn next_in_turn(mut self) -> Result<(Self, (v1::ScanResponse, bool)), Error> {
         let is_first = self.header.is_some();
-        let (workers, client) = (self.workers.clone(), Client::of(&*self.registry, &self.cx));
+        let registry = self.registry.clone();
+        let client = Client::of(&*registry, &self.cx);
         let read = move || self.next_page().map(|page| (self, page));
         if is_first {
             return read();
         }
         // A stream isn't polled while its client doesn't read, and would keep its turn from all others.
         let mut task = JoinSet::new();
-        task.spawn(async move { workers.make(&client, Effort::Brief, read).await });
+        task.spawn(async move { registry.workers().make(&client, Effort::Brief, read).await });
         task.join_next().await.and_then(Result::ok).unwrap_or(Err(Error::ShuttingDown))
     }
 

@@ -83,7 +83,7 @@ async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response
     let handling = next.run(Request::from_parts(head, body));
     let mut response = if bytes > limits::UNCHECKED_BYTES_MAX {
         let client = Client::of(&*api.registry, &sender.context());
-        api.workers.begin(&client, handling).await.unwrap_or_else(|full| Status::from(full).into_http())
+        api.workers().begin(&client, handling).await.unwrap_or_else(|full| Status::from(full).into_http())
     } else {
         handling.await
     };

@@ -324,7 +324,7 @@ impl Follower {
         // A task takes the turn, because a client that stops reading would never return it.
         self.turn.spawn(async move {
             feed.registry.hub().workload().add_time(&client, time);
-            let _turn = feed.snapshot_turns.take(&client).await;
+            let _turn = feed.registry.workers().sending.take(&client).await;
             tokio::task::yield_now().await;
         });
     }

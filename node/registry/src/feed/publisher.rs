@@ -26,13 +26,11 @@ use super::{
 };
 use crate::{
     compiling::run_in_turn,
-    fair::Turns,
     limits::FEED_LAG_MAX,
     memory::{Reservation, Use},
     pace::Pace,
     read::Read,
     registry::{Context, Error, Registry},
-    workers::half_of_the_processors,
 };
 
 /// Topics of all changes that concern lists or rights.
@@ -76,8 +74,6 @@ pub(super) struct Publisher {
 pub(super) struct Feed {
     pub(super) registry: Arc<dyn Registry>,
     pub(super) epoch: Instant,
-    /// Turns that clients take between the parts of long snapshots.
-    pub(super) snapshot_turns: Turns,
     /// Only the task writes it. It marks the followers under the same lock.
     pub(super) published: RwLock<Published>,
     pub(super) followers: Mutex<Followers>,
@@ -160,7 +156,6 @@ impl Publisher {
         let feed = Arc::new(Feed {
             registry: registry.clone(),
             epoch: Instant::now(),
-            snapshot_turns: Turns::new(half_of_the_processors(), 0),
             published: published.into(),
             followers: Mutex::default(),
             confirmations: Mutex::default(),

@@ -11,7 +11,7 @@ use crate::{
     workers::half_of_the_processors,
 };
 
-/// Threads on which one API compiles and evaluates filters.
+/// Threads on which a server compiles and evaluates filters.
 #[derive(Debug)]
 pub struct FilterThreads {
     costly: WorkQueue,
@@ -21,8 +21,7 @@ pub struct FilterThreads {
 }
 
 impl FilterThreads {
-    /// Creates the threads of one API.
-    pub fn new(workload: &Workload) -> Self {
+    pub(crate) fn new(workload: &Workload) -> Self {
         let queue =
             || WorkQueue::new("requests with costly filters", half_of_the_processors()).counted_in(workload);
         Self { costly: queue(), quick: queue() }

@@ -138,9 +138,12 @@ async fn a_snapshot_is_authorized_before_it_takes_a_permit_and_while_it_is_sent(
         (http.await.unwrap(), admin.save_snapshot(request).await)
     };
     let mut begun = Vec::new();
-    for _ in 0..SNAPSHOTS_SENT_MAX {
+    for _ in 0..SNAPSHOTS_SENT_MAX / 2 {
         begun.push(save("root").await);
     }
+    let (http, native) = save("root").await;
+    assert_eq!(http.status(), StatusCode::TOO_MANY_REQUESTS, "the dialects share the limit");
+    assert!(native.unwrap_err().message().contains("snapshots in progress"));
     let (http, native) = save("unknown").await;
     assert_eq!(http.status(), StatusCode::FORBIDDEN);
     assert_eq!(native.unwrap_err().code(), tonic::Code::Unauthenticated);
