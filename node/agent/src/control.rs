@@ -147,7 +147,7 @@ impl Host {
         }
         match outcome {
             Ok(answer) if answer.status.is_success() => None,
-            Ok(answer) if !answer.is_transient_failure() => Some(response(Ok(answer))),
+            Ok(answer) if !answer.verdict().is_transient() => Some(response(Ok(answer))),
             Ok(_) | Err(_) if was_allowed => None,
             Ok(answer) => Some(response(Ok(answer))),
             Err(error) => Some(response(Err(NoAnswer::Unreachable(error.into_reason())))),

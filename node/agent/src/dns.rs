@@ -287,7 +287,7 @@ impl DnsRelay {
                 return Some(answer.body.into());
             }
             Ok(answer) if answer.is_unknown_route() => {}
-            Ok(answer) if !answer.is_transient_failure() => {
+            Ok(answer) if !answer.verdict().is_transient() => {
                 self.refusal.lock().because("the servers refuse this agent's DNS questions", answer.text());
             }
             // Only servers of release 0.4.0 name no members, and their DNS doesn't depend on HTTP.

@@ -21,7 +21,7 @@ use super::{
     boot::Boot,
     disk,
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
-    servers::{Answer, Lane, NoAnswer, ServerRequest},
+    servers::{Answer, Lane, NoAnswer, ServerRequest, Verdict},
     sync::{self, Interruption},
     urgency::{Setback, Urgency, busy_interval},
 };
@@ -269,7 +269,8 @@ impl Lease<'_> {
             };
             let answer = self.call(ServerRequest::put_json(path::REGISTER, &registration)).await;
             // Below feature level 8, a full quota refuses even the registration that the catalog has.
-            if !answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::TOO_MANY_REQUESTS) {
+            if !answer.as_ref().is_ok_and(|answer| matches!(answer.verdict(), Verdict::Full | Verdict::Busy))
+            {
                 let outcome = match (renewal_outcome(&answer), answer) {
                     (Renewal::Missing, Ok(answer)) => Renewal::Refused(answer.status, answer.text()),
                     (outcome, _) => outcome,
@@ -373,13 +374,20 @@ enum Renewal {
 }
 
 fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
-    match answer {
-        Ok(answer) if answer.status.is_success() => Renewal::Done,
-        Ok(answer) if answer.status == StatusCode::NOT_FOUND => Renewal::Missing,
-        Ok(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => Renewal::Busy(answer.text()),
-        Ok(answer) if answer.is_transient_failure() => Renewal::Failed(answer.text()),
-        Ok(answer) => Renewal::Refused(answer.status, answer.text()),
-        Err(error) => Renewal::Failed(error.to_string()),
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(error) => return Renewal::Failed(error.to_string()),
+    };
+    match answer.verdict() {
+        Verdict::Accepted => Renewal::Done,
+        Verdict::NotFound => Renewal::Missing,
+        Verdict::Busy => Renewal::Busy(answer.text()),
+        Verdict::NoLeader | Verdict::Full | Verdict::NoCopy | Verdict::Unavailable => {
+            Renewal::Failed(answer.text())
+        }
+        Verdict::CredentialEnded | Verdict::Forbidden | Verdict::Unsupported | Verdict::Invalid => {
+            Renewal::Refused(answer.status, answer.text())
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use super::{
     native::Cause,
     offers::{Origin, Row, Source, proven_by},
     reports::CheckResult,
-    servers::{Answer, NoAnswer, ServerRequest},
+    servers::{Answer, NoAnswer, ServerRequest, Verdict},
     statements::Inquiry,
     tokens::{Token, TokenHash},
 };
@@ -178,13 +178,12 @@ impl Host {
             }
             // The host has the row, so the catalog has lost it, or doesn't have it yet.
             Ok(answer)
-                if answer.status == StatusCode::NOT_FOUND
+                if answer.verdict() == Verdict::NotFound
                     && (may_defer && self.is_offered(&write) || self.withdraws(&write, &source)) =>
             {
                 return self.defer(&write, &source).await;
             }
-            Ok(answer)
-                if !answer.is_transient_failure() || answer.status == StatusCode::TOO_MANY_REQUESTS => {}
+            Ok(answer) if !matches!(answer.verdict(), Verdict::NoLeader | Verdict::Unavailable) => {}
             Err(NoAnswer::Unreachable(_)) if let Some(refusal) = self.refusal_of_host() => {
                 return Err(refusal.into());
             }

@@ -39,7 +39,9 @@ use super::{
     kept::{INDEX, index_of, knows_leader},
     programs::{OwnRefusal, ProgramWrite, WriteError, WriteForm, Written},
     read::{Question, Read},
-    servers::{Answer, Lane, LongAnswer, NoAnswer, Reply, ServerRequest, X_CONSUL_TOKEN, X_SPINE_OUTCOME},
+    servers::{
+        Answer, Lane, LongAnswer, NoAnswer, Reply, ServerRequest, Verdict, X_CONSUL_TOKEN, X_SPINE_OUTCOME,
+    },
     statements::NO_RIGHTS,
     suspicion::{Size, Sizes},
     tokens::{Token, TokenKind},
@@ -367,7 +369,7 @@ impl Proxy {
         {
             return Reply::Whole(last.answer);
         }
-        if answer.status == StatusCode::FORBIDDEN || answer.lacks_copy() {
+        if answer.status == StatusCode::FORBIDDEN || answer.verdict() == Verdict::NoCopy {
             host.memory.forget(|question| *question == read.question);
             if answer.status == StatusCode::FORBIDDEN && listed_service(read.question.path()).is_some() {
                 host.servers.copies.table().forget_last(|list| list.credential == read.question.credential);

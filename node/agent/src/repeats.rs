@@ -87,7 +87,7 @@ impl Host {
         let outcome = self.write_through(write).await;
         let accepted = match &outcome {
             Err(WriteError::Own(_)) => return outcome,
-            Err(WriteError::Refused(answer)) if !answer.is_transient_failure() => {
+            Err(WriteError::Refused(answer)) if !answer.verdict().is_transient() => {
                 self.repeats.timing.lock().doubt(|request| Some(request) == repeat.as_ref());
                 return outcome;
             }

@@ -22,7 +22,7 @@ use super::{
     catalog::Catalog,
     checks::row_of,
     host::{ANSWER_TIME, Host, RETRY_DELAY, Waiting},
-    servers::{Answer, Lane, NoAnswer, ServerRequest},
+    servers::{Answer, Lane, NoAnswer, ServerRequest, Verdict},
     tokens::TokenKind,
 };
 
@@ -283,9 +283,10 @@ pub(super) async fn run(host: Arc<Host>) {
                     waiting.because("can't report the status of a check", answer.text());
                 }
                 // The check has another definition now, or it is gone. The next catalog will say so.
-                Ok(answer) if !answer.is_transient_failure() => failures = 0,
+                Ok(answer) if !answer.verdict().is_transient() => failures = 0,
                 Ok(answer)
-                    if answer.status == http::StatusCode::TOO_MANY_REQUESTS || host.servers.are_busy() =>
+                    if matches!(answer.verdict(), Verdict::Busy | Verdict::Full)
+                        || host.servers.are_busy() =>
                 {
                     failures += 1;
                     host.results.pause(&row.definition.id, &result, host.servers.retry_delay(failures));

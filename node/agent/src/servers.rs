@@ -6,6 +6,7 @@
 //! which servers are healthy, and learns the members from them. `search` finds the first one.
 
 mod address;
+mod answer;
 mod beats;
 mod connection;
 mod dialer;
@@ -31,10 +32,10 @@ use std::{
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderName, Method, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use spine_consul::host::{ERROR_CODE, ErrorCode, NO_COPY, NO_DATACENTER, RIGHTS, ServerEntry, Statement};
+use spine_consul::host::ServerEntry;
 use spine_core::NodeName;
 use tokio::{
     sync::{Notify, watch},
@@ -43,6 +44,7 @@ use tokio::{
 
 pub(super) use self::{
     address::{ServerAddress, with_port},
+    answer::{Answer, NoAnswer, Verdict},
     dialer::Dialer,
     multiplexed::CONNECTION_WINDOW,
     reply::{LongAnswer, Reply},
@@ -63,10 +65,6 @@ pub(super) const X_SPINE_OUTCOME: HeaderName = HeaderName::from_static("x-spine-
 const FILE: &str = "servers.json";
 /// Time within which a closed port refuses a connection.
 const QUICK_FAILURE: Duration = Duration::from_millis(200);
-/// Text of a server without a leader.
-const NO_LEADER: &[u8] = b"No cluster leader";
-/// Text of a server that hasn't got a whole request in time, because it or this host has stalled.
-const BODY_LOST: &[u8] = b"Request body could not be read";
 /// Error for a response that the agent needs whole, and has no room for.
 const TOO_LARGE: &str = "the response is too large for a host agent; ask a server";
 
@@ -164,112 +162,6 @@ pub(super) enum Lane {
     /// Reads of programs whose response may be long. They stay off the multiplexed connection, because a server
     /// closes a connection on which too much is unread.
     LongReads,
-}
-
-/// Complete response of a server.
-#[derive(Clone, Debug)]
-pub(super) struct Answer {
-    pub(super) status: StatusCode,
-    pub(super) headers: HeaderMap,
-    pub(super) body: Bytes,
-}
-
-impl Answer {
-    /// True if the server has found no leader. Then nothing was written.
-    pub(super) fn has_no_leader(&self) -> bool {
-        self.status == StatusCode::INTERNAL_SERVER_ERROR && self.body == NO_LEADER
-    }
-
-    /// True if the request was for a cluster of which the servers have no copy, or no longer.
-    pub(super) fn lacks_copy(&self) -> bool {
-        let texts = [NO_DATACENTER, NO_COPY];
-        self.status == StatusCode::INTERNAL_SERVER_ERROR && texts.iter().any(|text| self.body == *text)
-    }
-
-    /// True if this response to a request shows that its credential is unknown, revoked or expired.
-    pub(super) fn says_credential_ended(&self, target: &str) -> bool {
-        if self.status != StatusCode::FORBIDDEN {
-            return self.status.is_success() && target.split('?').next() == Some("/v1/acl/logout");
-        }
-        // The text may come from the leader, which knows more. Servers before release 0.6.0 have only that.
-        self.body.starts_with(b"ACL not found") && !target.starts_with("/v1/acl/login")
-            || self.statement().is_some_and(|statement| statement.has_ended)
-    }
-
-    /// Code of the error, if the server has sent one.
-    pub(super) fn error_code(&self) -> Option<ErrorCode> {
-        serde_json::from_slice(self.headers.get(ERROR_CODE)?.as_bytes()).ok()
-    }
-
-    /// True if the server has too much work. A cluster that is full answers with the same status, and another code.
-    fn is_busy(&self) -> bool {
-        self.status == StatusCode::TOO_MANY_REQUESTS
-            && self.error_code().is_none_or(|it| it.code == "overloaded")
-    }
-
-    /// Statement of the server about the request's credential.
-    pub(super) fn statement(&self) -> Option<Statement> {
-        serde_json::from_slice(self.headers.get(RIGHTS)?.as_bytes()).ok()
-    }
-
-    /// Outcome of a write that another server may have applied before this one answered. A failure here says
-    /// nothing about that attempt.
-    fn of_repetition(mut self, reasons: &[String]) -> Result<Self, NoAnswer> {
-        if self.is_transient_failure() {
-            return Err(NoAnswer::Unknown(format!("{}; then {}", reasons.join("; "), self.status)));
-        }
-        if !self.status.is_success() {
-            self.headers.insert(X_SPINE_OUTCOME, HeaderValue::from_static("unknown"));
-        }
-        Ok(self)
-    }
-
-    /// True if the same request may succeed later, without an operator's help.
-    pub(super) fn is_transient_failure(&self) -> bool {
-        self.status == StatusCode::TOO_MANY_REQUESTS
-            || (self.status == StatusCode::BAD_REQUEST && self.body.starts_with(BODY_LOST))
-            || (self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED)
-    }
-
-    /// True if the server is of a release without this route.
-    pub(super) fn is_unknown_route(&self) -> bool {
-        matches!(self.status, StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED)
-    }
-
-    pub(super) fn text(&self) -> String {
-        String::from_utf8_lossy(&self.body).trim().to_owned()
-    }
-}
-
-/// Reason why there is no response.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NoAnswer {
-    /// No server has received the request.
-    #[error("No known Consul servers: {0}")]
-    Unreachable(String),
-    /// A server may have received the request, and may have executed it.
-    #[error("outcome unknown: {0}")]
-    Unknown(String),
-    /// A server has received this read and given no response, and the others weren't asked.
-    #[error(
-        "a server gave no response to this read, which may be too large for its memory, so the agent has asked \
-         no other server; check the servers, and try again or read a smaller part: {0}"
-    )]
-    Withheld(String),
-}
-
-impl NoAnswer {
-    /// True if a server has refused the agent's certificate, or the agent that of a server.
-    pub(super) fn concerns_certificate(&self) -> bool {
-        let (Self::Unknown(reason) | Self::Unreachable(reason) | Self::Withheld(reason)) = self;
-        // TLS errors reach the agent as text, inside the errors of the connection.
-        ["certificate", "Certificate", "UnknownCA"].iter().any(|word| reason.contains(word))
-    }
-
-    pub(super) fn into_reason(self) -> String {
-        let (Self::Unknown(reason) | Self::Unreachable(reason) | Self::Withheld(reason)) = self;
-        reason
-    }
 }
 
 impl Servers {
@@ -530,7 +422,7 @@ impl Servers {
         let is_own = matches!(request.lane, Lane::Agent | Lane::Background);
         match &outcome {
             Ok(Reply::Whole(answer)) if answer.has_no_leader() => self.expect_load(),
-            Ok(Reply::Whole(answer)) if is_own && answer.is_busy() => self.record_busy(),
+            Ok(Reply::Whole(answer)) if is_own && answer.verdict() == Verdict::Busy => self.record_busy(),
             Ok(_) | Err(_) => {}
         }
         let is_late = outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late);

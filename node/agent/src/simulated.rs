@@ -80,7 +80,7 @@ impl SimulatedAgent {
             match self.host.write(self.program_write("/v1/agent/service/register", body.clone())?).await {
                 Ok(Written::Accepted(_) | Written::Deferred) => return Ok(()),
                 Err(WriteError::Own(refusal)) => return Err(refusal.into()),
-                Err(WriteError::Refused(answer)) if !answer.is_transient_failure() => {
+                Err(WriteError::Refused(answer)) if !answer.verdict().is_transient() => {
                     return Err(answer.text().into());
                 }
                 Err(WriteError::Refused(_) | WriteError::NoAnswer(_)) => sleep(RETRY_DELAY).await,
@@ -206,7 +206,7 @@ async fn answered<F: Future<Output = Result<Answer, NoAnswer>>>(
     loop {
         match send().await {
             Ok(answer) if answer.status.is_success() => return Ok(answer),
-            Ok(answer) if !answer.is_transient_failure() => {
+            Ok(answer) if !answer.verdict().is_transient() => {
                 return Err(format!("{}: {}", answer.status, answer.text()).into());
             }
             Ok(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => {

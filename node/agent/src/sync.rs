@@ -25,7 +25,7 @@ use super::{
     native::{remove_predecessors, send_sidecar, set_move_unfinished},
     offers::{Offers, Origin, Reason, Row, Step, StepRequest},
     reads::{Tick, Version},
-    servers::{Answer, Lane, ServerRequest},
+    servers::{Answer, Lane, ServerRequest, Verdict},
     statements::Inquiry,
     tokens::{Token, TokenHash, TokenKind},
 };
@@ -178,7 +178,7 @@ async fn fetch_if_listed(
 }
 
 fn decoded<T: serde::de::DeserializeOwned>(answer: &Answer) -> Result<T, Interruption> {
-    if answer.is_transient_failure() {
+    if answer.verdict().is_transient() {
         Err(Interruption::Failed(answer.text()))
     } else if !answer.status.is_success() {
         Err(Interruption::Refused(answer.text()))
@@ -287,8 +287,8 @@ async fn send_differences(
                 Err(_) if refused.is_some() && removals == Removals::UnlessFileRefused => return Ok(refused),
                 answer => answer?,
             };
-            let is_gone = step.reason == Reason::Retired && answer.status == StatusCode::NOT_FOUND;
-            if answer.status.is_success() || is_gone {
+            let is_gone = step.reason == Reason::Retired && answer.verdict == Verdict::NotFound;
+            if answer.verdict == Verdict::Accepted || is_gone {
                 host.store.change(|stored| stored.offers.confirm(&step, catalog.node_created));
                 host.pauses.lock().record_success(step);
                 continue;
@@ -315,8 +315,14 @@ fn is_check_of(offers: &Offers, step: &Step, services: &[Row]) -> bool {
     service.is_some_and(|id| services.contains(&Row::Service(id)))
 }
 
+/// Result of a step, through either API.
+pub(super) struct StepAnswer {
+    pub(super) verdict: Verdict,
+    pub(super) text: String,
+}
+
 /// Sends a step with each of its tokens, until one has the right. A token that is denied it loses it here too.
-async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
+async fn send(host: &Host, step: &Step) -> Result<StepAnswer, Interruption> {
     let mut first_refusal = None;
     let asked = Vec::from_iter(host.store.get().offers.right_to_row(&step.row, &host.known_catalog()));
     let moving = newly_listed_native(host, step);
@@ -334,21 +340,19 @@ async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
                 if answer.status == StatusCode::FORBIDDEN {
                     host.learn_rights(&inquiry, &answer, Vec::new());
                 }
-                answer
+                StepAnswer { verdict: answer.verdict(), text: answer.text() }
             }
             StepRequest::Sidecar(sidecar) => send_sidecar(host, token.as_ref(), sidecar).await,
         };
-        if answer.status.is_success()
+        if answer.verdict == Verdict::Accepted
             && let Some(service) = &moving
         {
             remove_predecessors(host, token.as_ref(), service).await;
         }
-        match answer.status {
-            StatusCode::FORBIDDEN => _ = first_refusal.get_or_insert(answer),
+        match answer.verdict {
+            Verdict::Forbidden | Verdict::CredentialEnded => _ = first_refusal.get_or_insert(answer),
+            Verdict::NoLeader | Verdict::Unavailable => return Err(Interruption::Failed(answer.text)),
             // A full quota refuses only this step.
-            status if status != StatusCode::TOO_MANY_REQUESTS && answer.is_transient_failure() => {
-                return Err(Interruption::Failed(answer.text()));
-            }
             _ => return Ok(answer),
         }
     }
@@ -412,13 +416,13 @@ impl Pauses {
     }
 
     /// Logs a new reason, and returns it.
-    fn record_refusal(&mut self, step: &Step, answer: &Answer) -> String {
+    fn record_refusal(&mut self, step: &Step, answer: &StepAnswer) -> String {
         // A missing right is named with its service. Other reasons may quote any value of a file.
-        let reason = match answer.status {
-            StatusCode::FORBIDDEN => answer.text(),
-            _ => response_without_values(&answer.text()),
+        let reason = match answer.verdict {
+            Verdict::Forbidden | Verdict::CredentialEnded => answer.text.clone(),
+            _ => response_without_values(&answer.text),
         };
-        let pause = if answer.status == StatusCode::TOO_MANY_REQUESTS { REFUSED_DELAY / 2 } else { INTERVAL };
+        let pause = if answer.verdict.is_transient() { REFUSED_DELAY / 2 } else { INTERVAL };
         let pause =
             Pause { step: step.clone(), until: Instant::now() + pause, refusal: Some(reason.clone()) };
         if self.0.insert(step.row.clone(), pause).and_then(|before| before.refusal).as_ref() != Some(&reason)

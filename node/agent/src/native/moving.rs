@@ -125,7 +125,7 @@ async fn send(
     host.reads.lock().record_change();
     let (error, reason) = match answer {
         Ok(answer) if answer.status.is_success() => return Ok(()),
-        Ok(answer) if answer.is_transient_failure() => (MoveError::Undecided, answer.text()),
+        Ok(answer) if answer.verdict().is_transient() => (MoveError::Undecided, answer.text()),
         Ok(answer) => (MoveError::Refused, answer.text()),
         Err(error) => (MoveError::Undecided, error.to_string()),
     };

@@ -1,7 +1,6 @@
 //! Sidecars that register themselves, as `spine connect envoy --sidecar-for` does. A server completes such a
 //! sidecar from its instance, and the agent keeps the port and the settings that came of it.
 
-use http::{HeaderMap, StatusCode};
 use spine_core::InstanceId;
 use spine_native::internal::{decode, encode};
 use spine_proto::v1::{self, mesh_client::MeshClient};
@@ -15,7 +14,8 @@ use crate::{
     host::{ANSWER_TIME, Host},
     offers::{Origin, SidecarOffer, Source},
     programs::OwnRefusal,
-    servers::Answer,
+    servers::Verdict,
+    sync::StepAnswer,
     tokens::Token,
 };
 
@@ -78,19 +78,18 @@ impl Call {
     }
 }
 
-/// Registers a stored sidecar again. The result has the form of the answers to the other steps of a round.
-pub(crate) async fn send_sidecar(host: &Host, token: Option<&Token>, sidecar: &SidecarOffer) -> Answer {
+/// Registers a stored sidecar again.
+pub(crate) async fn send_sidecar(host: &Host, token: Option<&Token>, sidecar: &SidecarOffer) -> StepAnswer {
     let request = request_as(token, message(host, sidecar));
     let outcome = MeshClient::new(Relay::new(host.servers.clone())).register_sidecar(request).await;
-    let status = match outcome.as_ref().map_err(Status::code) {
-        Ok(_) => StatusCode::OK,
-        Err(Code::PermissionDenied | Code::Unauthenticated) => StatusCode::FORBIDDEN,
-        Err(Code::InvalidArgument | Code::FailedPrecondition) => StatusCode::BAD_REQUEST,
+    let verdict = match outcome.as_ref().map_err(Status::code) {
+        Ok(_) => Verdict::Accepted,
+        Err(Code::PermissionDenied | Code::Unauthenticated) => Verdict::Forbidden,
+        Err(Code::InvalidArgument | Code::FailedPrecondition) => Verdict::Invalid,
         // This step is sent again soon, and holds up no other: the ports for gRPC alone may be out of reach.
-        Err(_) => StatusCode::TOO_MANY_REQUESTS,
+        Err(_) => Verdict::Busy,
     };
-    let body = outcome.err().map(|status| status.message().to_owned()).unwrap_or_default();
-    Answer { status, headers: HeaderMap::new(), body: body.into() }
+    StepAnswer { verdict, text: outcome.err().map(|status| status.message().to_owned()).unwrap_or_default() }
 }
 
 fn message(host: &Host, sidecar: &SidecarOffer) -> v1::RegisterSidecarRequest {

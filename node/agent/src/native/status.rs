@@ -1,6 +1,5 @@
 //! Failures of the host's changes as statuses of the native API.
 
-use http::StatusCode;
 use spine_consul::{
     host::ErrorCode,
     offer::{HostWrite, InvalidOffer},
@@ -15,7 +14,7 @@ use tonic::Status;
 use crate::{
     limits::AGENT_STORE_BYTES_MAX,
     programs::{OwnRefusal, WriteError},
-    servers::{Answer, NoAnswer, X_SPINE_OUTCOME},
+    servers::{Answer, NoAnswer, Verdict, X_SPINE_OUTCOME},
     tokens::Token,
 };
 
@@ -39,7 +38,7 @@ pub(super) fn of_part(failure: &Status) -> Status {
 /// True if a server has found no row to remove. In the native API that is no error.
 pub(super) fn is_removal_of_nothing(write: &HostWrite, error: &WriteError) -> bool {
     matches!(write, HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_))
-        && matches!(error, WriteError::Refused(answer) if answer.status == StatusCode::NOT_FOUND)
+        && matches!(error, WriteError::Refused(answer) if answer.verdict() == Verdict::NotFound)
 }
 
 /// Error for an offer that every server would refuse.
@@ -72,34 +71,34 @@ fn of_answer(write: &HostWrite, answer: &Answer, token: Option<&Token>) -> Statu
     stated.unwrap_or_else(|| guessed(write, answer, text, token))
 }
 
-/// Status for an answer without a code. Its status of HTTP and the kind of the change decide.
+/// Status for an answer without a code. Its verdict and the kind of the change decide.
 fn guessed(write: &HostWrite, answer: &Answer, text: String, token: Option<&Token>) -> Status {
     let instance = match write {
         HostWrite::Check(check) => check.definition.service.as_ref(),
         HostWrite::EndMaintenance { service, .. } => service.as_ref(),
         _ => None,
     };
-    let error: Error = match (answer.status, write, instance) {
-        (StatusCode::FORBIDDEN, ..) if token.is_none() => return of_refusal(Reason::NoCredential, text),
-        (StatusCode::FORBIDDEN, ..) if answer.says_credential_ended("") => {
-            return of_refusal(Reason::UnknownCredential, text);
+    let error: Error = match (answer.verdict(), write, instance) {
+        (Verdict::Forbidden | Verdict::CredentialEnded, ..) if token.is_none() => {
+            return of_refusal(Reason::NoCredential, text);
         }
-        (StatusCode::FORBIDDEN, ..) => return of_refusal(Reason::NoRule, text),
-        (StatusCode::NOT_FOUND, HostWrite::Report { check, .. }, _) => {
+        (Verdict::CredentialEnded, ..) => return of_refusal(Reason::UnknownCredential, text),
+        (Verdict::Forbidden, ..) => return of_refusal(Reason::NoRule, text),
+        (Verdict::NotFound, HostWrite::Report { check, .. }, _) => {
             Rejection::UnknownCheck(check.clone()).into()
         }
-        (StatusCode::NOT_FOUND, _, Some(id)) => Rejection::UnknownInstance(id.clone()).into(),
-        (StatusCode::BAD_REQUEST, HostWrite::Report { check, .. }, _) => {
-            Rejection::NotTtl(check.clone()).into()
-        }
-        (StatusCode::TOO_MANY_REQUESTS, ..) => {
+        (Verdict::NotFound, _, Some(id)) => Rejection::UnknownInstance(id.clone()).into(),
+        (Verdict::Invalid, HostWrite::Report { check, .. }, _) => Rejection::NotTtl(check.clone()).into(),
+        (Verdict::Busy | Verdict::Full, ..) => {
             let like = Status::from(Error::Overloaded { what: "".into(), limit: 0 });
             return Status::with_metadata(like.code(), text, like.metadata().clone());
         }
-        (StatusCode::NOT_IMPLEMENTED, ..) => Error::Unsupported(text.into()),
-        _ if answer.has_no_leader() => Error::NoLeader,
-        _ if answer.is_transient_failure() => return not_ready(&text),
-        _ => Rejection::Invalid(text.into()).into(),
+        (Verdict::Unsupported, ..) => Error::Unsupported(text.into()),
+        (Verdict::NoLeader, ..) => Error::NoLeader,
+        (Verdict::Unavailable | Verdict::NoCopy, ..) => return not_ready(&text),
+        (Verdict::Accepted | Verdict::NotFound | Verdict::Invalid, ..) => {
+            Rejection::Invalid(text.into()).into()
+        }
     };
     error.into()
 }
