@@ -150,7 +150,7 @@ impl Host {
             Ok(answer) if !answer.verdict().is_transient() => Some(response(Ok(answer))),
             Ok(_) | Err(_) if was_allowed => None,
             Ok(answer) => Some(response(Ok(answer))),
-            Err(error) => Some(response(Err(NoAnswer::Unreachable(error.into_reason())))),
+            Err(error) => Some(response(Err(NoAnswer::Unreachable(error.cause().clone())))),
         }
     }
 
@@ -166,7 +166,7 @@ impl Host {
         if let Presence::Refused { status, reason } = &*self.presence.borrow()
             && *status != StatusCode::FORBIDDEN
         {
-            return Err(NoAnswer::Unreachable(format!("the node may be another host's: {reason}")));
+            return Err(NoAnswer::Unreachable(format!("the node may be another host's: {reason}").into()));
         }
         let node = json!({ "Node": self.name.as_str() }).to_string();
         let answer =

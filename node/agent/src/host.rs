@@ -89,12 +89,13 @@ impl Host {
 
     /// Sends a call with the agent's own token.
     pub(super) async fn call(&self, request: ServerRequest) -> Result<Answer, NoAnswer> {
-        let unreadable = |error| NoAnswer::Unreachable(format!("can't read the agent's token: {error}"));
+        let unreadable =
+            |error| NoAnswer::Unreachable(format!("can't read the agent's token: {error}").into());
         let outcome = self.call_as(self.tokens.of_agent().map_err(unreadable)?.as_ref(), request).await;
         // A restore may have undone this host's joining, and the CA may be new.
         let may_renewal_help = match &outcome {
             Ok(answer) => answer.status == StatusCode::FORBIDDEN && !self.tokens.overrides_identity(),
-            Err(error) => error.concerns_certificate(),
+            Err(error) => error.cause().concerns_certificate,
         };
         if may_renewal_help {
             self.renewal.is_wanted.notify_one();

@@ -1,10 +1,9 @@
 //! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
 
 use std::{
-    io, mem,
+    io,
     net::{IpAddr, SocketAddr},
     path::Path,
-    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -20,10 +19,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::{
     boot::Boot,
     disk,
-    host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
-    servers::{Answer, Lane, NoAnswer, ServerRequest, Verdict},
+    host::{Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
+    servers::{Answer, NoAnswer, ServerRequest, Verdict},
     sync::{self, Interruption},
-    urgency::{Setback, Urgency, busy_interval},
+    uplink::{Event, RenewalOutcome, Uplink},
 };
 
 /// File with the id of the node.
@@ -34,9 +33,6 @@ pub(super) const OTHER_TOKEN: &str = " (a token that the agent is given, as with
 /// Failed attempts to send pending changes, after which a host returns without them. Only those count for which
 /// a server had a leader.
 const SYNC_ATTEMPTS_MAX: u32 = 3;
-
-/// Time of a renewal that shows a busy server.
-const SLOW_RENEWAL: Duration = Duration::from_millis(1_500);
 
 /// True if an agent has run in this directory before.
 pub(super) fn has_node_id(directory: &Path) -> bool {
@@ -79,31 +75,14 @@ impl Presence {
 
 /// Registers the host and renews its lease, until it is dropped or the host leaves.
 pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
-    let mut lease = Lease {
-        host: &host,
-        duration,
-        boot,
-        is_described: false,
-        lasts_until: Instant::now(),
-        failed_syncs: 0,
-        setback: None,
-    };
+    let mut lease = Lease { host: &host, duration, boot, is_described: false, failed_syncs: 0 };
     let mut tokens = host.tokens.subscribe();
-    let (mut waiting, mut has_tried_all) = (Waiting::default(), false);
+    let mut waiting = Waiting::default();
+    let servers = &host.servers;
     loop {
-        host.servers.await_turn(lease.lane()).await;
+        servers.await_turn(servers.ask(Uplink::renewal_lane)).await;
         let began = Instant::now();
-        let tries_all = !lease.urgency(began).may_stay();
-        // The kept connection may be dead, so the other servers are dialled again. Once for each lease adds little load.
-        let mut dial_others = || {
-            if !mem::replace(&mut has_tried_all, true) {
-                host.servers.end_dial_backoffs();
-            }
-        };
-        let urgent_at = lease.urgent_at();
-        if tries_all || began >= urgent_at {
-            dial_others();
-        }
+        servers.handle(Event::RenewalBegan);
         let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.
         let sending = host.leaving.lock().await;
@@ -111,36 +90,22 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             return;
         }
         let outcome = match synced {
-            Ok(()) => {
-                let mut renewal = pin!(lease.renew());
-                if let Ok(outcome) = timeout_at(urgent_at, &mut renewal).await {
-                    outcome
-                } else {
-                    dial_others();
-                    renewal.await
-                }
-            }
+            Ok(()) => lease.renew().await,
             Err(reason) => Renewal::Failed(reason),
         };
         drop(sending);
-        let (is_done, is_slow) = (outcome == Renewal::Done, began.elapsed() > SLOW_RENEWAL);
-        if is_done && is_slow {
-            host.servers.record_busy();
-        }
-        lease.setback = match outcome {
-            Renewal::Busy(_) if host.servers.is_large_fleet() => Some(Setback::Crowded),
-            Renewal::Failed(_) if is_slow && host.servers.are_others_as_slow() => Some(Setback::Crowded),
-            Renewal::Busy(_) | Renewal::Failed(_) => Some(Setback::Failed),
-            Renewal::Done | Renewal::Missing | Renewal::Refused(..) => None,
-        };
-        let is_refused_everywhere = lease.setback.is_some_and(|it| it == Setback::Crowded || tries_all);
-        host.repeats.timing.lock().set_blocked(is_refused_everywhere && host.servers.may_be_overloaded());
+        let is_done = outcome == Renewal::Done;
+        servers.handle(Event::RenewalEnded(match outcome {
+            Renewal::Done => RenewalOutcome::Renewed,
+            Renewal::Missing | Renewal::Refused(..) => RenewalOutcome::Refused,
+            Renewal::Busy(_) => RenewalOutcome::Busy,
+            Renewal::Failed(_) => RenewalOutcome::Failed,
+        }));
+        let is_blocked = servers.ask(Uplink::is_renewal_blocked);
+        host.repeats.timing.lock().set_blocked(is_blocked);
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
-                lease.lasts_until = began + duration;
-                host.servers.end_pauses_by(lease.urgent_at());
-                has_tried_all = false;
                 lease.failed_syncs = 0;
                 if lease.report(Presence::Registered) | waiting.end() {
                     tracing::info!(node = %host.name, "this host is registered");
@@ -160,10 +125,10 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 REFUSED_DELAY.min(duration / 3)
             }
             Renewal::Failed(reason) | Renewal::Busy(reason) => {
-                // The watchdog has logged the reason of each server. Here they would differ at each attempt.
+                // The pool has logged the reason of each server. Here they would differ at each attempt.
                 let reason = if host.servers.are_lost() { "no server answers".to_owned() } else { reason };
                 waiting.because("the agent waits, because it can't renew the lease of this host", reason);
-                lease.urgency(began).retry_delay()
+                servers.ask(Uplink::renewal_interval)
             }
         };
         tokio::select! {
@@ -186,18 +151,15 @@ struct Lease<'a> {
     boot: Boot,
     /// True if the catalog has the node as this run of the agent describes it.
     is_described: bool,
-    /// Time before which the lease doesn't end.
-    lasts_until: Instant,
     /// Failures of [`Self::send_pending_changes`] since the last renewal.
     failed_syncs: u32,
-    setback: Option<Setback>,
 }
 
 impl Lease<'_> {
     /// Lets pending changes go first, if the lease may have ended by the time that a renewal arrives. An error
     /// postpones the renewal.
     async fn send_pending_changes(&mut self) -> Result<(), String> {
-        if Instant::now() + self.answer_time() < self.lasts_until
+        if !self.host.servers.ask(Uplink::may_renew_late)
             || self.failed_syncs >= SYNC_ATTEMPTS_MAX
             || !self.host.store.get().offers.has_pending()
         {
@@ -219,40 +181,12 @@ impl Lease<'_> {
         let _ = timeout_at(last + interval, repeats.need_renewal(last)).await;
         while servers.are_busy() {
             let latest = repeats.timing.lock().latest_renewal(last, Instant::now());
-            let due = latest.into_iter().fold(last + busy_interval(self.duration), Instant::min);
+            let due = latest.into_iter().fold(last + servers.ask(Uplink::renewal_interval), Instant::min);
             if due <= Instant::now() {
                 return;
             }
             sleep_until(due.min(Instant::now() + RETRY_DELAY)).await;
         }
-    }
-
-    /// Time from which the rest of the lease is just enough to reach another server.
-    fn urgent_at(&self) -> Instant {
-        self.lasts_until - self.duration / 6
-    }
-
-    fn urgency(&self, now: Instant) -> Urgency {
-        Urgency {
-            lease: self.duration,
-            left: self.lasts_until.saturating_duration_since(now),
-            setback: self.setback,
-            may_be_overloaded: self.host.servers.may_be_overloaded(),
-        }
-    }
-
-    /// A hung server must leave time to ask two others before the lease ends.
-    fn answer_time(&self) -> Duration {
-        let usual = ANSWER_TIME.min(self.duration / 4);
-        match self.lane() {
-            Lane::Background => self.host.servers.unhurried(usual).min(self.duration / 3),
-            Lane::Agent | Lane::Programs | Lane::LongReads => usual,
-        }
-    }
-
-    fn lane(&self) -> Lane {
-        let may_stay = self.host.servers.is_large_fleet() && self.urgency(Instant::now()).may_stay();
-        if may_stay { Lane::Background } else { Lane::Agent }
     }
 
     async fn renew(&mut self) -> Renewal {
@@ -294,8 +228,8 @@ impl Lease<'_> {
 
     async fn renew_only(&self) -> Renewal {
         let timing = &self.host.repeats.timing;
-        let now = Instant::now();
-        let is_urgent = self.urgency(now).needs_plain_renewal(timing.lock().changes_marks(now));
+        let changes_marks = timing.lock().changes_marks(Instant::now());
+        let is_urgent = self.host.servers.ask(|uplink, now| uplink.needs_plain_renewal(now, changes_marks));
         let pending = (!is_urgent).then(|| timing.lock().begin_renewal(self.duration, self.host.moment()));
         let request = pending.as_ref().map(|pending| pending.request.clone());
         let renewal = LeaseRenewal { problems: self.host.problems(), timing: request };
@@ -313,7 +247,9 @@ impl Lease<'_> {
     }
 
     async fn call(&self, request: ServerRequest) -> Result<Answer, NoAnswer> {
-        self.host.call(ServerRequest { within: self.answer_time(), lane: self.lane(), ..request }).await
+        let within = self.host.servers.ask(Uplink::renewal_time);
+        let lane = self.host.servers.ask(Uplink::renewal_lane);
+        self.host.call(ServerRequest { within, lane, ..request }).await
     }
 
     /// Returns true if the presence has changed.
@@ -464,7 +400,7 @@ mod tests {
         for (status, expected) in cases {
             assert_eq!(renewal_outcome(&answer(status)), expected, "{status}");
         }
-        assert!(matches!(renewal_outcome(&Err(NoAnswer::Unreachable(String::new()))), Renewal::Failed(_)));
+        assert!(matches!(renewal_outcome(&Err(NoAnswer::Unreachable("".into()))), Renewal::Failed(_)));
     }
 
     #[tokio::test]

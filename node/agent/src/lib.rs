@@ -14,7 +14,7 @@
 //!
 //! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which
 //! `sync` keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool
-//! through which everything reaches the cluster. While no server answers, `programs` keeps changes for later,
+//! through which everything reaches the cluster, and `uplink` chooses its servers. While no server answers, `programs` keeps changes for later,
 //! `offline` answers reads about the host, and `copy` and `memory` have the last lists and responses, to which
 //! `corrections` applies the host's own changes. `statements` learns who may do that. `joining` uses an
 //! invitation, and `renewal` keeps the identity that it gave valid.
@@ -24,7 +24,7 @@
 //!
 //! `room` bounds the bodies that are held whole: those of requests in `upload`, those of responses in `servers`.
 //!
-//! `offers`, `read`, `kept`, `suspicion`, `urgency` and `corrections` decide and change nothing outside. Everything runs on one
+//! `offers`, `read`, `kept`, `suspicion`, `uplink` and `corrections` decide and change nothing outside. Everything runs on one
 //! thread, except for writes to the disk.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
@@ -69,8 +69,8 @@ mod suspicion;
 mod sync;
 mod timing;
 mod tokens;
+mod uplink;
 mod upload;
-mod urgency;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -89,11 +89,7 @@ use spine_server::{
     Exit,
     config::{HostPort, OrOff, defaults},
 };
-use tokio::{
-    sync::watch,
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 pub use self::options::{InvalidOption, Options, Settings};
 use self::{
@@ -408,7 +404,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
     if settings.servers.iter().any(|server| server.tls) {
         tls.load()?;
     }
-    let dialer = Dialer::new(world.net.clone(), tls, settings.lease);
+    let dialer = Dialer::new(world.net.clone(), tls);
     let definitions = settings.files.read_at_start()?;
 
     // The files come first: a directory with nothing but an id counts as one of release 0.4.0.
@@ -419,7 +415,14 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
     }
     let id = lease::node_id(directory, &*world.rng).map_err(unusable)?;
     let own_port = settings.http.as_ref().map(|at| at.port);
-    let servers = Servers::new(dialer, settings.name.clone(), settings.servers.clone(), own_port, directory);
+    let servers = Servers::new(
+        dialer,
+        settings.name.clone(),
+        settings.lease,
+        settings.servers.clone(),
+        own_port,
+        directory,
+    );
     let node = NodeDefinition {
         id: id.into(),
         address: own_address(settings, &servers.addresses(), world).await?.into(),
@@ -491,11 +494,6 @@ async fn first_answer(
     has_identity_token: bool,
 ) -> Result<bool, AgentError> {
     let mut presence = host.presence.subscribe();
-    let all_lost = async {
-        while !host.servers.are_lost() {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
     let is_answer = |now: &Presence| match now {
         Presence::Unknown => false,
         Presence::Refused { status, .. } => !has_identity_token || *status != StatusCode::FORBIDDEN,
@@ -504,7 +502,7 @@ async fn first_answer(
     tokio::select! {
         _ = timeout(FIRST_ANSWER_TIME, presence.wait_for(is_answer)) => {}
         // The host's programs wait for the kept answers.
-        () = all_lost, if !is_first_start => {}
+        () = host.servers.until_lost(), if !is_first_start => {}
     }
     let has_fixed_token = !matches!(host.tokens.of_agent(), Ok(None));
     match &*host.presence.borrow() {

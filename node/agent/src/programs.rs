@@ -90,7 +90,7 @@ impl From<OwnRefusal> for WriteError {
 
 impl WriteError {
     fn unknown(text: String) -> Self {
-        Self::NoAnswer(NoAnswer::Unknown(text))
+        Self::NoAnswer(NoAnswer::Unknown(text.into()))
     }
 }
 
@@ -183,7 +183,11 @@ impl Host {
             {
                 return self.defer(&write, &source).await;
             }
-            Ok(answer) if !matches!(answer.verdict(), Verdict::NoLeader | Verdict::Unavailable) => {}
+            Ok(answer)
+                if !matches!(
+                    answer.verdict(),
+                    Verdict::NoLeader | Verdict::NoCopy | Verdict::Unavailable
+                ) => {}
             Err(NoAnswer::Unreachable(_)) if let Some(refusal) = self.refusal_of_host() => {
                 return Err(refusal.into());
             }

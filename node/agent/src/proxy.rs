@@ -518,10 +518,9 @@ pub(super) fn response(outcome: Result<Answer, NoAnswer>) -> Response<Body> {
     let error = match outcome {
         // Clients take such a status to mean that nothing was written.
         Ok(answer) if answer.status.is_client_error() && answer.headers.contains_key(X_SPINE_OUTCOME) => {
-            NoAnswer::Unknown(format!(
-                "one server gave no response, and another one refused: {}",
-                answer.text()
-            ))
+            NoAnswer::Unknown(
+                format!("one server gave no response, and another one refused: {}", answer.text()).into(),
+            )
         }
         Ok(answer) => {
             let mut response = Response::new(Body::from(answer.body));
@@ -570,7 +569,7 @@ pub(super) fn deferred() -> Response<Body> {
 pub(super) async fn uncancelled(
     response: impl Future<Output = Response<Body>> + Send + 'static,
 ) -> Response<Body> {
-    let stopping = |_| self::response(Err(NoAnswer::Unknown("the agent is stopping".to_owned())));
+    let stopping = |_| self::response(Err(NoAnswer::Unknown("the agent is stopping".into())));
     tokio::spawn(response).await.unwrap_or_else(stopping)
 }
 

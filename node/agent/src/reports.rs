@@ -289,7 +289,8 @@ pub(super) async fn run(host: Arc<Host>) {
                         || host.servers.are_busy() =>
                 {
                     failures += 1;
-                    host.results.pause(&row.definition.id, &result, host.servers.retry_delay(failures));
+                    let delay = host.servers.ask(|uplink, _| uplink.retry_delay(failures));
+                    host.results.pause(&row.definition.id, &result, delay);
                     break;
                 }
                 Ok(_) | Err(_) => break,

@@ -1,27 +1,25 @@
 //! The pool of servers, for HTTP, DNS, gRPC, checks and the lease.
 //!
-//! A request goes to the first healthy server in this host's order. If that one can't be reached, the next
-//! one gets it. A request that may have reached a server is sent again only if it is repeatable. If it
-//! may also have [caused that server's loss](crate::suspicion), no other server gets it. `watchdog` finds out
-//! which servers are healthy, and learns the members from them. `search` finds the first one.
+//! The [uplink](crate::uplink) chooses the server of each attempt. A request that may have reached a server is sent again
+//! only if it is repeatable. If it may also have [caused that server's loss](crate::suspicion), no other server gets
+//! it. `driver` pings the servers and reads their beats, and learns the members from them. `search` finds the first one.
 
 mod address;
 mod answer;
 mod beats;
 mod connection;
 mod dialer;
+mod driver;
 mod feed;
 mod grpc_link;
 mod multiplexed;
-mod overload;
-mod patience;
 mod reply;
 mod search;
-mod spread;
+mod shared;
 #[cfg(test)]
 pub(super) mod tests;
+mod timeout;
 mod tls;
-mod watchdog;
 
 use std::{
     path::{Path, PathBuf},
@@ -38,13 +36,13 @@ use serde::{Deserialize, Serialize};
 use spine_consul::host::ServerEntry;
 use spine_core::NodeName;
 use tokio::{
-    sync::{Notify, watch},
-    time::Instant,
+    sync::watch,
+    time::{Instant, timeout},
 };
 
 pub(super) use self::{
     address::{ServerAddress, with_port},
-    answer::{Answer, NoAnswer, Verdict},
+    answer::{Answer, FailureCause, NoAnswer, Verdict},
     dialer::Dialer,
     multiplexed::CONNECTION_WINDOW,
     reply::{LongAnswer, Reply},
@@ -53,9 +51,17 @@ pub(super) use self::{
 use self::{
     connection::{Failure, FailureKind, Server},
     reply::Intake,
-    spread::Spread,
+    shared::SharedUplink,
 };
-use super::{copy::Copies, disk, host::ANSWER_TIME};
+pub(super) use super::uplink::Lane;
+use super::{
+    copy::Copies,
+    disk,
+    host::ANSWER_TIME,
+    uplink::{
+        Attempt, AttemptOutcome, Event, Health, Load, ServerEvent, Status, Uplink, timers::SLOW_REQUEST,
+    },
+};
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// Response header of a write that may have been applied.
@@ -63,8 +69,6 @@ pub(super) const X_SPINE_OUTCOME: HeaderName = HeaderName::from_static("x-spine-
 
 /// File with the members.
 const FILE: &str = "servers.json";
-/// Time within which a closed port refuses a connection.
-const QUICK_FAILURE: Duration = Duration::from_millis(200);
 /// Error for a response that the agent needs whole, and has no room for.
 const TOO_LARGE: &str = "the response is too large for a host agent; ask a server";
 
@@ -84,43 +88,9 @@ pub(super) struct Servers {
     own_port: Option<u16>,
     file: PathBuf,
     pub(super) members: watch::Sender<Vec<ServerEntry>>,
-    /// Members that a beat has named, until the watchdog has learned them.
-    announced: Mutex<Option<Vec<ServerEntry>>>,
-    /// In the order of [`address::ranked`].
-    list: Mutex<Vec<PoolEntry>>,
-    /// Asks the watchdog to look at once.
-    recheck: Notify,
-    spread: Spread,
-    /// Time of the last [sign of load](overload).
-    load_seen_at: Mutex<Option<Instant>>,
-    /// Time of the last late answer or 429.
-    busy_seen_at: Mutex<Option<Instant>>,
+    uplink: Arc<SharedUplink>,
     for_agent: Intake,
     for_programs: Intake,
-}
-
-#[derive(Clone)]
-struct PoolEntry {
-    server: Arc<Server>,
-    health: Health,
-}
-
-impl PoolEntry {
-    /// The least is the best. Among failed servers, that is one which needs no handshake.
-    fn rank(&self) -> (Health, bool) {
-        (self.health, self.health > Health::Untried && self.server.multiplexed.current().is_none())
-    }
-}
-
-/// State of a server, from the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Health {
-    Ready,
-    /// It hasn't been asked yet. A member may advertise an address that this host can't reach.
-    Untried,
-    /// It answers, but has no leader.
-    NotReady,
-    Silent,
 }
 
 /// Content of [`FILE`].
@@ -151,24 +121,12 @@ pub(super) struct ServerRequest {
     pub(super) suspect_for: Duration,
 }
 
-/// Sender of a request. The agent has streams and connections of its own, which programs can't use up.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Lane {
-    Agent,
-    /// Requests of the agent for which nobody waits, and which it repeats. They [pause](spread) after the loss of a
-    /// server.
-    Background,
-    Programs,
-    /// Reads of programs whose response may be long. They stay off the multiplexed connection, because a server
-    /// closes a connection on which too much is unread.
-    LongReads,
-}
-
 impl Servers {
     /// Creates the pool from `--join` and the members that an earlier run has learned.
     pub(super) fn new(
         dialer: Dialer,
         host: NodeName,
+        lease: Duration,
         joined: Vec<ServerAddress>,
         own_port: Option<u16>,
         directory: &Path,
@@ -183,7 +141,7 @@ impl Servers {
             .and_then(|found| found.parse::<ServerAddress>().ok());
         let members = watch::Sender::new(if is_same_cluster { before.members } else { Vec::new() });
         let servers = Self {
-            spread: Spread::new(&host, dialer.lease),
+            uplink: SharedUplink::new(dialer.clone(), Uplink::new(Instant::now(), &host, lease)),
             dialer,
             copies: Copies::default(),
             host,
@@ -193,11 +151,6 @@ impl Servers {
             own_port,
             file,
             members,
-            announced: Mutex::default(),
-            list: Mutex::default(),
-            recheck: Notify::new(),
-            load_seen_at: Mutex::default(),
-            busy_seen_at: Mutex::default(),
             for_agent: Intake::for_agent(),
             for_programs: Intake::for_programs(),
         };
@@ -213,7 +166,6 @@ impl Servers {
     pub(super) fn set_joined(&self, joined: Vec<ServerAddress>) {
         *self.joined.lock() = joined;
         self.rank();
-        self.recheck.notify_one();
     }
 
     /// True if the agent itself listens there.
@@ -233,79 +185,78 @@ impl Servers {
         usable.map(|address| address.at.to_string()).collect()
     }
 
-    /// Makes the list from the members. Servers that stay keep their health and their connections.
+    /// Makes the list of servers from the members.
     fn rank(&self) {
-        let mut list = self.list.lock();
-        let known = |address| match list.iter().find(|known| known.server.address == address) {
-            Some(known) => known.clone(),
-            None => PoolEntry { server: Server::new(address).into(), health: Health::Untried },
-        };
         let joined = self.joined();
-        let mut ranked = address::ranked(&self.host, &joined, &self.members.borrow());
+        // Borrowed to the end, so that the list of older members can't replace that of newer ones.
+        let members = self.members.borrow();
+        let mut ranked = address::ranked(&self.host, &joined, &members);
         // Through a tunnel, a server may advertise the loopback address at which this agent listens.
         ranked.retain(|it| !self.is_own(it) || joined.contains(it));
-        let ranked: Vec<_> = ranked.into_iter().map(known).collect();
-        // The watchdog no longer asks the others, so nothing else would end their requests.
-        for gone in
-            list.iter().filter(|before| !ranked.iter().any(|it| Arc::ptr_eq(&it.server, &before.server)))
-        {
-            gone.server.abandon();
-        }
-        *list = ranked;
+        self.uplink.set_servers(ranked);
     }
 
-    /// The best server first.
-    fn in_order(&self) -> Vec<Arc<Server>> {
-        let mut list = self.list.lock().clone();
-        list.sort_by_cached_key(PoolEntry::rank);
-        list.into_iter().map(|known| known.server).collect()
-    }
-
-    /// Addresses of all servers.
+    /// Addresses of all servers, the best one first.
     pub(super) fn addresses(&self) -> Vec<ServerAddress> {
-        self.in_order().iter().map(|server| server.address.clone()).collect()
+        self.uplink.in_order().iter().map(|server| server.address.clone()).collect()
     }
 
-    fn best_health(&self) -> Health {
-        self.list.lock().iter().map(|known| known.health).min().unwrap_or(Health::Silent)
+    /// Asks the uplink something, with the present time.
+    pub(super) fn ask<T>(&self, question: impl FnOnce(&Uplink, Instant) -> T) -> T {
+        self.uplink.ask(question)
+    }
+
+    pub(super) fn handle(&self, event: Event) {
+        self.uplink.handle(event);
+    }
+
+    fn status(&self) -> Status {
+        *self.uplink.status.borrow()
+    }
+
+    async fn until(&self, condition: impl FnMut(&Status) -> bool) {
+        // The sender lives as long as this pool.
+        let _ = self.uplink.status.subscribe().wait_for(condition).await;
     }
 
     /// True if no server answers.
     pub(super) fn are_lost(&self) -> bool {
-        self.best_health() == Health::Silent
+        self.status().health == Health::Silent
+    }
+
+    pub(super) async fn until_lost(&self) {
+        self.until(|status| status.health == Health::Silent).await;
     }
 
     /// False if every server is known to be silent or without a leader.
     pub(super) fn may_have_leader(&self) -> bool {
-        self.best_health() <= Health::Untried
+        self.status().health <= Health::Untried
     }
 
-    /// Returns the health before. The loss of the server in use begins the [pause](spread).
-    fn set_health(&self, server: &Arc<Server>, health: Health) -> Option<Health> {
-        let mut list = self.list.lock();
-        let in_use = list.iter().find(|known| known.health == Health::Ready);
-        if health != Health::Ready && in_use.is_some_and(|known| Arc::ptr_eq(&known.server, server)) {
-            self.spread.begin();
-        }
-        let known = list.iter_mut().find(|known| Arc::ptr_eq(&known.server, server))?;
-        Some(std::mem::replace(&mut known.health, health))
+    pub(super) fn is_large_fleet(&self) -> bool {
+        self.status().is_large_fleet
     }
 
-    /// Sets the time beyond which no [pause](spread) may last, because the host's lease needs a server.
-    pub(super) fn end_pauses_by(&self, latest: Instant) {
-        self.spread.set_latest_end(latest);
+    /// True if the servers of a large fleet are slow, or about to be.
+    pub(super) fn may_be_overloaded(&self) -> bool {
+        self.ask(Uplink::load) != Load::Normal
     }
 
-    fn has_health(&self, server: &Arc<Server>, health: Health) -> bool {
-        self.list.lock().iter().any(|known| Arc::ptr_eq(&known.server, server) && known.health == health)
+    /// True if any server of a large fleet has just answered late, or refused work.
+    pub(super) fn are_busy(&self) -> bool {
+        self.ask(Uplink::load) == Load::Busy
+    }
+
+    fn is_best(&self, server: &Server) -> bool {
+        self.ask(|uplink, _| uplink.best()) == Some(server.id)
     }
 
     /// Sends a request and reads the whole response.
     pub(super) async fn send(&self, request: &ServerRequest) -> Result<Answer, NoAnswer> {
         match self.exchange(request, &self.for_agent).await? {
             Reply::Whole(answer) => Ok(answer),
-            Reply::Long(_) if request.method.is_safe() => Err(NoAnswer::Unreachable(TOO_LARGE.to_owned())),
-            Reply::Long(_) => Err(NoAnswer::Unknown(TOO_LARGE.to_owned())),
+            Reply::Long(_) if request.method.is_safe() => Err(NoAnswer::Unreachable(TOO_LARGE.into())),
+            Reply::Long(_) => Err(NoAnswer::Unknown(TOO_LARGE.into())),
         }
     }
 
@@ -325,128 +276,88 @@ impl Servers {
     }
 
     async fn try_in_order(&self, request: &ServerRequest, intake: &Intake) -> Result<Reply, NoAnswer> {
-        let is_read = request.method.is_safe();
-        let mut reasons = Vec::new();
+        let mut tried = Vec::new();
+        let mut causes = FailureCause::default();
         let mut may_have_arrived = false;
         let mut leaderless = None;
-        self.await_turn(request.lane).await;
-        let mut servers = self.in_order();
-        while !servers.is_empty() {
-            let server = servers.remove(0);
-            let began = Instant::now();
-            let (outcome, may_stay) = self.try_at(&server, request, intake).await;
+        loop {
+            self.await_turn(request.lane).await;
+            let Some(server) = self.uplink.choose(|uplink, now| uplink.route(now, &tried)) else { break };
+            let (outcome, attempt) = self.try_at(&server, request, intake).await;
+            tried.push(attempt);
             match outcome {
-                // A busy server says so, too. The watchdog asks whether it is ready.
-                Ok(Reply::Whole(answer))
-                    if answer.has_no_leader() && may_stay && !may_have_arrived && self.is_large_fleet() =>
-                {
-                    self.doubt(&server);
-                    return Ok(Reply::Whole(answer));
-                }
-                Ok(Reply::Whole(answer)) if answer.has_no_leader() => {
-                    // A server that is cut off from the others finds no leader, while they may have one.
-                    self.set_health(&server, Health::NotReady);
-                    self.recheck.notify_one();
-                    if !self.may_have_leader() && !may_have_arrived {
-                        return Ok(Reply::Whole(answer));
-                    }
+                Ok(reply) if attempt.outcome == AttemptOutcome::NoLeader => {
                     // Not in the server's words: clients take those to mean that nothing was written.
-                    reasons.push(format!("{} has no leader", server.address));
-                    leaderless = Some(Reply::Whole(answer));
+                    causes.add(&format!("{} has no leader", server.address).into());
+                    leaderless = Some(reply);
                 }
-                Ok(reply) => {
-                    if self.are_lost() {
-                        self.recheck.notify_one();
-                    }
-                    return match reply {
-                        Reply::Whole(answer) if may_have_arrived => {
-                            answer.of_repetition(&reasons).map(Reply::Whole)
-                        }
-                        reply => Ok(reply),
-                    };
+                Ok(Reply::Whole(answer)) if may_have_arrived => {
+                    return answer.of_repetition(&causes).map(Reply::Whole);
                 }
-                Err(failure) if failure.kind == FailureKind::Unsent => reasons.push(failure.reason),
-                Err(failure)
-                    if began.elapsed() < request.suspect_for && self.may_be_dead(&server, &failure) =>
-                {
+                Ok(reply) => return Ok(reply),
+                Err(failure) if failure.kind == FailureKind::Unsent => causes.add(&failure.cause),
+                Err(failure) if attempt.took < request.suspect_for && self.may_be_dead(&server, &failure) => {
                     return Box::pin(self.confine(&server, request, intake, failure)).await;
                 }
                 Err(failure) => {
-                    may_have_arrived |= !is_read;
-                    reasons.push(failure.reason);
+                    may_have_arrived |= !request.method.is_safe();
+                    causes.add(&failure.cause);
                     if !request.is_repeatable {
-                        servers.clear();
+                        break;
                     }
                 }
             }
-            self.recheck.notify_one();
-            // The watchdog may have found meanwhile that others are silent, too. The client waits for one
-            // only.
-            let has_waited = began.elapsed() > QUICK_FAILURE;
-            // For a silent server the watchdog has begun the pause.
-            if !self.has_health(&server, Health::Silent) {
-                self.spread.begin();
-            }
-            self.await_turn(request.lane).await;
-            // A server that the watchdog still prefers is only busy. Another would be as busy, and need a handshake.
-            if may_stay && self.is_large_fleet() && self.is_best(&server) {
-                break;
-            }
-            let is_silent = |server: &Arc<Server>| self.has_health(server, Health::Silent);
-            servers.sort_by_key(is_silent);
-            if has_waited && servers.first().is_some_and(is_silent) {
-                break;
-            }
         }
-        let reasons = reasons.join("; ");
         if may_have_arrived {
-            Err(NoAnswer::Unknown(reasons))
+            Err(NoAnswer::Unknown(causes))
         } else {
-            leaderless.ok_or(NoAnswer::Unreachable(reasons))
+            leaderless.ok_or(NoAnswer::Unreachable(causes))
         }
     }
 
-    /// Sends a request to one server. Also returns true if a failure is no reason to leave that server.
+    /// Sends a request to one server, and tells the uplink the outcome.
     async fn try_at(
         &self,
         server: &Server,
         request: &ServerRequest,
         intake: &Intake,
-    ) -> (Result<Reply, Failure>, bool) {
+    ) -> (Result<Reply, Failure>, Attempt) {
         let began = Instant::now();
-        let is_slow = || matches!(request.lane, Lane::Background) && self.may_be_only_slow(server);
-        let exchange = pin!(server.exchange_patiently(&self.dialer, request, intake, is_slow));
-        let is_brief = request.within <= ANSWER_TIME && !matches!(request.lane, Lane::Background);
-        let outcome = if is_brief { self.doubting(server, exchange).await } else { exchange.await };
-        // A program may exceed limits of its own.
-        let is_own = matches!(request.lane, Lane::Agent | Lane::Background);
-        match &outcome {
-            Ok(Reply::Whole(answer)) if answer.has_no_leader() => self.expect_load(),
-            Ok(Reply::Whole(answer)) if is_own && answer.verdict() == Verdict::Busy => self.record_busy(),
-            Ok(_) | Err(_) => {}
-        }
-        let is_late = outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late);
-        let may_stay = match request.lane {
-            Lane::Agent => false,
-            Lane::Background => true,
-            Lane::Programs | Lane::LongReads => {
-                is_late && (self.are_busy() || *server.heard_at.lock() > began)
-            }
+        let mut exchange =
+            pin!(server.exchange(&self.uplink, request, intake, server.begin_request(&self.uplink)));
+        // Blocking queries and long reads have more time, and are never slow.
+        let slow_after = if request.within <= ANSWER_TIME { SLOW_REQUEST } else { Duration::MAX };
+        let result = if let Ok(result) = timeout(slow_after, &mut exchange).await {
+            result
+        } else {
+            self.uplink.report(server.id, ServerEvent::RequestSlow);
+            exchange.await
         };
-        (outcome, may_stay)
+        let outcome = match &result {
+            Ok(Reply::Whole(answer)) if answer.has_no_leader() => AttemptOutcome::NoLeader,
+            Ok(Reply::Whole(answer)) if answer.verdict() == Verdict::Busy => AttemptOutcome::Busy,
+            Ok(_) => AttemptOutcome::Answered,
+            Err(failure) if failure.kind == FailureKind::Late => AttemptOutcome::Late,
+            Err(_) => AttemptOutcome::Failed,
+        };
+        let attempt = Attempt { server: server.id, lane: request.lane, took: began.elapsed(), outcome };
+        self.uplink.report(server.id, ServerEvent::Attempted(attempt));
+        (result, attempt)
     }
 
     /// Waits until a request of this lane may connect after the loss of a server.
     pub(super) async fn await_turn(&self, lane: Lane) {
         match lane {
-            Lane::Background => self.spread.wait().await,
-            Lane::Agent | Lane::Programs | Lane::LongReads => self.spread.end(),
+            _ if !self.status().is_paused => {}
+            Lane::Background => self.until(|status| !status.is_paused).await,
+            Lane::Agent | Lane::Programs | Lane::LongReads => self.handle(Event::ServerNeeded),
         }
     }
 
-    /// False if the watchdog has left the server although it answers: it has no leader, or is no member any more.
-    fn may_be_dead(&self, server: &Arc<Server>, failure: &Failure) -> bool {
-        failure.kind != FailureKind::Abandoned || self.has_health(server, Health::Silent)
+    /// False if the uplink has left the server although it answers: it has no leader, or is no member any more.
+    fn may_be_dead(&self, server: &Server, failure: &Failure) -> bool {
+        let health = self.ask(|uplink, _| uplink.health_of(server.id));
+        failure.kind != FailureKind::Abandoned || health == Some(Health::Silent)
     }
 
     /// Ends a read of which a server may have died. If only the connection was broken, the same server answers
@@ -458,10 +369,9 @@ impl Servers {
         intake: &Intake,
         failure: Failure,
     ) -> Result<Reply, NoAnswer> {
-        self.recheck.notify_one();
         if failure.kind == FailureKind::Broken {
             server.close_idle();
-            match server.exchange(&self.dialer, request, intake).await {
+            match server.exchange(&self.uplink, request, intake, server.begin_request(&self.uplink)).await {
                 // Whoever gets this response asks another server.
                 Ok(Reply::Whole(answer)) if answer.has_no_leader() => {}
                 Ok(reply) => return Ok(reply),
@@ -471,29 +381,29 @@ impl Servers {
         let path = request.target.split('?').next();
         tracing::warn!(
             path,
-            reason = failure.reason,
+            reason = failure.cause.text,
             "a server gave no response to a read that no other one gets"
         );
-        Err(NoAnswer::Withheld(failure.reason))
+        Err(NoAnswer::Withheld(failure.cause))
     }
 
     /// Sends a request with a body that can be read once, to one server: a snapshot, or another long upload. The
     /// head of the response may take any time. Its body is cut if the server [pauses](LongAnswer::into_body) too
     /// long. Only a refusal of the credential is read whole.
     pub(super) async fn stream(&self, request: &ServerRequest, body: Body) -> Result<Reply, NoAnswer> {
-        self.spread.end();
-        let server = self.in_order().into_iter().next();
-        let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".to_owned()))?;
+        self.await_turn(request.lane).await;
+        let server = self.uplink.choose(|uplink, _| uplink.best());
+        let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".into()))?;
         let write = self.copies.begin_write(request);
-        let (response, _) = server.attempt(&self.dialer, request, body, &AtomicBool::new(false)).await?;
+        let (response, _) = server.attempt(&self.uplink, request, body, &AtomicBool::new(false)).await?;
         if let Some(write) = write {
             write.answered();
         }
         if response.status() == StatusCode::FORBIDDEN {
-            let refusal = self.for_programs.read(response, server.begin_request()).await;
+            let refusal = self.for_programs.read(response, server.begin_request(&self.uplink)).await;
             return refusal
-                .map_err(|error| NoAnswer::Unknown(format!("the response can't be read: {error}")));
+                .map_err(|error| NoAnswer::Unknown(format!("the response can't be read: {error}").into()));
         }
-        Ok(Reply::Long(LongAnswer::new(response, server.begin_request(), false).into()))
+        Ok(Reply::Long(LongAnswer::new(response, server.begin_request(&self.uplink), false).into()))
     }
 }

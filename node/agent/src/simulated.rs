@@ -211,7 +211,7 @@ async fn answered<F: Future<Output = Result<Answer, NoAnswer>>>(
             }
             Ok(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => {
                 failures += 1;
-                sleep(host.servers.retry_delay(failures)).await;
+                sleep(host.servers.ask(|uplink, _| uplink.retry_delay(failures))).await;
             }
             Ok(_) | Err(_) => sleep(RETRY_DELAY).await,
         }

@@ -26,7 +26,7 @@ use crate::limits;
 /// Time for which a short list is taken to stay short. It covers the interval of a program that polls.
 const SHORT_FOR: Duration = Duration::from_mins(15);
 /// Further time for a long read, which waits for its turn at a busy server. No other server would get it, and the
-/// watchdog ends it if its server hangs.
+/// uplink ends it if its server hangs.
 const LONG_READ_DELAY_MAX: Duration = Duration::from_secs(24);
 /// Bytes that an entry takes beside its texts.
 const ENTRY_BYTES: usize = 256;

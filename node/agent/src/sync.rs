@@ -64,7 +64,7 @@ pub(super) async fn follow(host: Arc<Host>) {
             Err(Interruption::Failed(_)) => {
                 // The next answer may come from a new cluster, which could take long to reach this index.
                 wait = NO_WAIT;
-                host.servers.unhurried(RETRY_DELAY / 2)
+                host.servers.ask(|uplink, now| uplink.unhurried(now, RETRY_DELAY / 2))
             }
         };
         tokio::select! {
@@ -149,7 +149,7 @@ async fn fetch_if_listed(
         let target = format!("{route}?index={seen}&wait={}ms{changes}", wait.as_millis());
         // The server adds up to a sixteenth to the time that it waits.
         let wait = if seen == 0 { Duration::ZERO } else { wait * 17 / 16 };
-        let within = wait + host.servers.unhurried(ANSWER_TIME);
+        let within = wait + host.servers.ask(|uplink, now| uplink.unhurried(now, ANSWER_TIME));
         let request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, target, "") };
         host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
     };
@@ -351,7 +351,9 @@ async fn send(host: &Host, step: &Step) -> Result<StepAnswer, Interruption> {
         }
         match answer.verdict {
             Verdict::Forbidden | Verdict::CredentialEnded => _ = first_refusal.get_or_insert(answer),
-            Verdict::NoLeader | Verdict::Unavailable => return Err(Interruption::Failed(answer.text)),
+            Verdict::NoLeader | Verdict::NoCopy | Verdict::Unavailable => {
+                return Err(Interruption::Failed(answer.text));
+            }
             // A full quota refuses only this step.
             _ => return Ok(answer),
         }

@@ -41,7 +41,8 @@ pub(crate) async fn retry_moves(host: Arc<Host>) {
     let mut store = host.store.subscribe();
     let mut failures = 0;
     while store.wait_for(|stored| !stored.offers.unfinished_moves.is_empty()).await.is_ok() {
-        sleep(host.servers.staggered_backoff(RETRY_DELAY, failures, RETRY_DELAY_MAX)).await;
+        sleep(host.servers.ask(|uplink, _| uplink.staggered_backoff(RETRY_DELAY, failures, RETRY_DELAY_MAX)))
+            .await;
         host.servers.await_turn(Lane::Background).await;
         let has_failed = host.servers.may_have_leader() && retry_each(&host).await.is_err();
         failures = if has_failed { failures + 1 } else { 0 };

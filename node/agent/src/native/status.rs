@@ -23,7 +23,7 @@ pub(super) fn of_write(write: &HostWrite, error: WriteError, token: Option<&Toke
     match error {
         WriteError::Own(refusal) => of_own(&refusal),
         WriteError::Refused(answer) => of_answer(write, &answer, token),
-        WriteError::NoAnswer(NoAnswer::Unknown(reason)) => Error::Unknown(reason.into()).into(),
+        WriteError::NoAnswer(NoAnswer::Unknown(reason)) => Error::Unknown(reason.text.into()).into(),
         WriteError::NoAnswer(NoAnswer::Unreachable(reason) | NoAnswer::Withheld(reason)) => {
             not_ready(&format!("the agent reaches no server: {reason}"))
         }

@@ -1,5 +1,7 @@
 //! Responses of servers, and their meaning for the agent.
 
+use std::fmt;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use spine_consul::host::{ERROR_CODE, ErrorCode, NO_COPY, NO_DATACENTER, RIGHTS, Statement};
@@ -117,9 +119,9 @@ impl Answer {
 
     /// Outcome of a write that another server may have applied before this one answered. A failure here says
     /// nothing about that attempt.
-    pub(super) fn of_repetition(mut self, reasons: &[String]) -> Result<Self, NoAnswer> {
+    pub(super) fn of_repetition(mut self, earlier: &FailureCause) -> Result<Self, NoAnswer> {
         if self.verdict().is_transient() {
-            return Err(NoAnswer::Unknown(format!("{}; then {}", reasons.join("; "), self.status)));
+            return Err(NoAnswer::Unknown(format!("{earlier}; then {}", self.status).into()));
         }
         if !self.status.is_success() {
             self.headers.insert(X_SPINE_OUTCOME, HeaderValue::from_static("unknown"));
@@ -137,29 +139,57 @@ impl Answer {
 pub(crate) enum NoAnswer {
     /// No server has received the request.
     #[error("No known Consul servers: {0}")]
-    Unreachable(String),
+    Unreachable(FailureCause),
     /// A server may have received the request, and may have executed it.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    Unknown(FailureCause),
     /// A server has received this read and given no response, and the others weren't asked.
     #[error(
         "a server gave no response to this read, which may be too large for its memory, so the agent has asked \
          no other server; check the servers, and try again or read a smaller part: {0}"
     )]
-    Withheld(String),
+    Withheld(FailureCause),
+}
+
+/// Failure of the way to one or several servers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FailureCause {
+    pub(crate) text: String,
+    /// True if a server has refused the agent's certificate, or the agent that of a server.
+    pub(crate) concerns_certificate: bool,
 }
 
 impl NoAnswer {
-    /// True if a server has refused the agent's certificate, or the agent that of a server.
-    pub(crate) fn concerns_certificate(&self) -> bool {
-        let (Self::Unknown(reason) | Self::Unreachable(reason) | Self::Withheld(reason)) = self;
-        // TLS errors reach the agent as text, inside the errors of the connection.
-        ["certificate", "Certificate", "UnknownCA"].iter().any(|word| reason.contains(word))
+    pub(crate) fn cause(&self) -> &FailureCause {
+        let (Self::Unknown(cause) | Self::Unreachable(cause) | Self::Withheld(cause)) = self;
+        cause
     }
+}
 
-    pub(crate) fn into_reason(self) -> String {
-        let (Self::Unknown(reason) | Self::Unreachable(reason) | Self::Withheld(reason)) = self;
-        reason
+impl FailureCause {
+    /// Appends the failure of a further server.
+    pub(super) fn add(&mut self, other: &Self) {
+        self.text.push_str(if self.text.is_empty() { "" } else { "; " });
+        self.text.push_str(&other.text);
+        self.concerns_certificate |= other.concerns_certificate;
+    }
+}
+
+impl From<String> for FailureCause {
+    fn from(text: String) -> Self {
+        Self { text, concerns_certificate: false }
+    }
+}
+
+impl From<&str> for FailureCause {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl fmt::Display for FailureCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 

@@ -1,65 +1,69 @@
-//! Stream on which a server tells that it is alive, and which members there are.
+//! Reads the stream on which a server tells that it is alive, and which members there are: its [feed](super::feed), or
+//! else plain beats.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
-use hyper::{body::Incoming, client::conn::http2::SendRequest};
+use hyper::client::conn::http2::SendRequest;
 use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerNews, path};
 use tokio::time::Instant;
 
-use super::{Server, ServerRequest, Servers, patience::BEAT_DELAY_MAX};
-use crate::limits;
+use super::{Server, ServerRequest, Servers, feed::Feed};
+use crate::{limits, uplink::ServerEvent};
 
-/// Open stream of a server's beats.
-pub(super) struct Beats {
-    lines: Incoming,
-    /// Interval that the newest line has announced.
-    interval: Duration,
-}
+/// Time after which a server that has refused the feed may have room for it.
+const FEED_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The server has ended or refused the stream, or the connection is broken. A request shows why.
+/// The server has ended or refused the stream, or the connection is broken. A ping shows why.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Closed;
 
-impl Beats {
-    pub(super) async fn open(
-        servers: &Servers,
-        server: &Arc<Server>,
-        connection: SendRequest<Body>,
-    ) -> Result<Self, Closed> {
-        let dialer = &servers.dialer;
-        let mut request = ServerRequest::own(Method::GET, path::SERVERS, "");
-        request
-            .headers
-            .insert(FOLLOW, HeaderValue::from(u64::try_from(dialer.beat_max().as_millis()).unwrap_or(0)));
-        let sent = server.send_over(connection, &request);
-        match servers.await_message(server, dialer.allowed(BEAT_INTERVAL), sent).await {
-            Ok(Some(response)) if response.status().is_success() => {
-                Ok(Self { lines: response.into_body(), interval: BEAT_INTERVAL })
+impl Servers {
+    /// Reads the beats of a server until it ends them.
+    pub(super) async fn read_beats(self: Arc<Self>, server: Arc<Server>) {
+        let read = async {
+            let connection = server.multiplexed.current().ok_or(Closed)?;
+            if server.has_feed()
+                && let Some(feed) = Feed::open(&self, &server, connection.clone()).await?
+            {
+                self.uplink.report(server.id, ServerEvent::Message);
+                return Box::pin(self.read_feed(&server, feed)).await;
             }
-            Ok(_) | Err(_) => Err(Closed),
-        }
+            self.read_plain_beats(&server, connection).await
+        };
+        let Err(Closed) = read.await;
+        self.uplink.report(server.id, ServerEvent::StreamEnded);
     }
 
-    /// Waits for the next beat. Returns the list if it has changed.
-    pub(super) async fn next(
-        &mut self,
-        servers: &Servers,
-        server: &Arc<Server>,
-    ) -> Result<Option<ServerNews>, Closed> {
-        let dialer = &servers.dialer;
-        let (began, within) = (Instant::now(), self.interval + dialer.allowed(BEAT_DELAY_MAX));
-        let lines =
-            servers.await_message(server, within, whole_lines(&mut self.lines)).await.ok_or(Closed)?;
-        servers.record_lateness(began.elapsed().saturating_sub(self.interval));
-        let newest = lines.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
-        let news = newest.map(serde_json::from_slice::<ServerNews>).transpose().map_err(|_| Closed)?;
-        if let Some(news) = &news {
-            self.interval = news.pace().within(dialer.beat_max()).beat;
+    /// Each beat is a line, which is empty if the list of members is unchanged.
+    async fn read_plain_beats(
+        &self,
+        server: &Server,
+        connection: SendRequest<Body>,
+    ) -> Result<Infallible, Closed> {
+        let beat_max = self.uplink.ask(|uplink, _| uplink.beat_max());
+        let mut request = ServerRequest::own(Method::GET, path::SERVERS, "");
+        request.headers.insert(FOLLOW, HeaderValue::from(u64::try_from(beat_max.as_millis()).unwrap_or(0)));
+        let response = server.send_over(connection, &request).await.ok().flatten();
+        let mut body = response.filter(|response| response.status().is_success()).ok_or(Closed)?.into_body();
+        let began = Instant::now();
+        let mut newest: Option<ServerNews> = None;
+        while !server.has_feed() || began.elapsed() < FEED_RETRY_DELAY {
+            let lines = whole_lines(&mut body).await.ok_or(Closed)?;
+            if let Some(line) = lines.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty()) {
+                let news = serde_json::from_slice::<ServerNews>(line).ok();
+                newest = Some(news.filter(|news| news.list.is_ready).ok_or(Closed)?);
+            }
+            let interval = newest.as_ref().map_or(BEAT_INTERVAL, |news| news.pace().within(beat_max).beat);
+            self.uplink.report(server.id, ServerEvent::Beat { interval, has_leader: true });
+            self.take_news(newest.as_ref());
+            if self.is_best(server) {
+                self.copies.table().give_up(Instant::now());
+            }
         }
-        Ok(news)
+        Err(Closed)
     }
 }
 
@@ -77,8 +81,6 @@ async fn whole_lines(body: &mut (impl BodyExt<Data = bytes::Bytes> + Unpin)) -> 
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
     use futures::stream;
 
     use super::*;

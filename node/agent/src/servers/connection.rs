@@ -4,9 +4,8 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use axum::body::Body;
@@ -21,62 +20,55 @@ use spine_replica::{limits::HEAD_BYTES_MAX, world::net::Stream};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    Answer, Dialer, Lane, NoAnswer, ServerAddress, ServerRequest, TOO_LARGE,
-    dialer::NEEDS_CERTIFICATE,
+    Answer, FailureCause, NoAnswer, ServerAddress, ServerRequest, SharedUplink, TOO_LARGE,
+    dialer::of_request,
     multiplexed::{Multiplexed, Slot},
-    patience::fair_timeout,
     reply::{Intake, Reply},
+    timeout::fair_timeout,
 };
-use crate::limits::AGENT_IDLE_CONNECTIONS_MAX;
-
-/// Interval in which a late request checks whether its server is still slow.
-const SLOWNESS_CHECK_EVERY: Duration = Duration::from_secs(2);
+use crate::{
+    limits::AGENT_IDLE_CONNECTIONS_MAX,
+    uplink::{
+        Lane, ServerEvent, ServerId,
+        timers::{CONNECT_TIME, LATE_REQUEST_CHECK},
+    },
+};
 
 /// Server with its open connections.
 pub(super) struct Server {
+    pub(super) id: ServerId,
     pub(super) address: ServerAddress,
     pub(super) multiplexed: Multiplexed,
     /// Connections of HTTP/1.1 that aren't used: those of the agent, and those of its programs.
     idle: [Mutex<Vec<SendRequest<Body>>>; 2],
-    /// Requests that wait for it.
-    open: Arc<AtomicUsize>,
-    /// Ends those requests, except in [`Lane::Background`].
-    pub(super) went_silent: Notify,
-    /// Ends its background requests, and the stream of its beats.
-    pub(super) was_left: Notify,
-    /// Time for which the watchdog has last waited in vain. Zero once the server has answered again.
-    pub(super) unanswered: Mutex<Duration>,
-    /// Time at which it was first called silent. `None` once it has answered again.
-    pub(super) silent_since: Mutex<Option<Instant>>,
-    /// Time of its last beat, or of another message of its feed.
-    pub(super) heard_at: Mutex<Instant>,
-    /// True if it was called silent because its next beat is missing.
-    pub(super) owes_beat: AtomicBool,
-    /// True if a call is late, until the watchdog asks.
-    pub(super) is_doubted: AtomicBool,
-    /// True if its last answer to the watchdog has offered the feed.
-    pub(super) has_feed: AtomicBool,
-    /// True if the beats of its feed are too rare for this host's lease.
-    pub(super) has_rare_beats: AtomicBool,
+    /// Ends the requests that wait for it, except in [`Lane::Background`].
+    pub(super) ends_requests: Notify,
+    /// Ends those in that lane.
+    pub(super) ends_background: Notify,
+    /// True if its answer to the last ping has offered the feed.
+    has_feed: AtomicBool,
 }
 
-/// Counts as an open request until it is dropped.
+/// Request whose response hasn't ended. The default is one that doesn't count as a use of its server, such as a ping.
+#[derive(Default)]
 pub(super) struct OpenRequest {
-    count: Arc<AtomicUsize>,
+    counted: Option<(Arc<SharedUplink>, ServerId)>,
     /// Its place on the multiplexed connection.
     slot: Option<Slot>,
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.count.fetch_sub(1, Ordering::Relaxed);
+        if let Some((uplink, server)) = &self.counted {
+            uplink.report(*server, ServerEvent::RequestEnded);
+        }
     }
 }
 
 /// Exchange that has brought no response.
 pub(super) struct Failure {
     pub(super) kind: FailureKind,
-    pub(super) reason: String,
+    pub(super) cause: FailureCause,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,55 +79,34 @@ pub(super) enum FailureKind {
     Broken,
     /// The time of the request is over.
     Late,
-    /// The watchdog has given the server up.
+    /// The uplink has given the server up.
     Abandoned,
 }
 
 impl Server {
-    pub(super) fn new(address: ServerAddress) -> Self {
+    pub(super) fn new(id: ServerId, address: ServerAddress) -> Self {
         Self {
+            id,
             address,
             multiplexed: Multiplexed::new(),
             idle: Default::default(),
-            open: Arc::default(),
-            went_silent: Notify::new(),
-            was_left: Notify::new(),
-            unanswered: Mutex::default(),
-            silent_since: Mutex::default(),
-            heard_at: Instant::now().into(),
-            owes_beat: AtomicBool::new(false),
-            is_doubted: AtomicBool::new(false),
+            ends_requests: Notify::new(),
+            ends_background: Notify::new(),
             has_feed: AtomicBool::new(false),
-            has_rare_beats: AtomicBool::new(false),
         }
     }
 
-    pub(super) fn begin_request(&self) -> OpenRequest {
-        self.open.fetch_add(1, Ordering::Relaxed);
-        OpenRequest { count: self.open.clone(), slot: None }
+    pub(super) fn begin_request(&self, uplink: &Arc<SharedUplink>) -> OpenRequest {
+        uplink.report(self.id, ServerEvent::RequestBegan);
+        OpenRequest { counted: Some((uplink.clone(), self.id)), slot: None }
     }
 
-    pub(super) fn has_open_requests(&self) -> bool {
-        self.open.load(Ordering::Relaxed) > 0
+    pub(super) fn has_feed(&self) -> bool {
+        self.has_feed.load(Ordering::Relaxed)
     }
 
-    pub(super) fn silent_for(&self) -> Duration {
-        self.silent_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
-    }
-
-    /// Gives up a server that doesn't answer. Its connections may lead nowhere.
-    pub(super) fn abandon(&self) {
-        self.went_silent.notify_waiters();
-        self.was_left.notify_waiters();
-        self.owes_beat.store(false, Ordering::Relaxed);
-        self.multiplexed.close_unless_new();
-        self.close_idle();
-    }
-
-    /// Closes the connections to a server that isn't in use.
-    pub(super) fn release(&self) {
-        self.multiplexed.close();
-        self.close_idle();
+    pub(super) fn set_has_feed(&self, has_feed: bool) {
+        self.has_feed.store(has_feed, Ordering::Relaxed);
     }
 
     pub(super) fn close_idle(&self) {
@@ -147,36 +118,26 @@ impl Server {
     /// Sends a request, and reads as much of the response as `intake` takes.
     pub(super) async fn exchange(
         &self,
-        dialer: &Dialer,
+        uplink: &Arc<SharedUplink>,
         request: &ServerRequest,
         intake: &Intake,
-    ) -> Result<Reply, Failure> {
-        self.exchange_patiently(dialer, request, intake, || false).await
-    }
-
-    /// The same, but it waits up to a lease longer while the server `is_slow`. A repetition would be as late, and add to
-    /// the load.
-    pub(super) async fn exchange_patiently(
-        &self,
-        dialer: &Dialer,
-        request: &ServerRequest,
-        intake: &Intake,
-        is_slow: impl Fn() -> bool,
+        mut open: OpenRequest,
     ) -> Result<Reply, Failure> {
         let is_sent = AtomicBool::new(false);
-        let unreadable =
-            |error| NoAnswer::Unknown(format!("{}: the response can't be read: {error}", self.address));
+        let is_counted = open.counted.is_some();
+        let unreadable = |error| {
+            NoAnswer::Unknown(format!("{}: the response can't be read: {error}", self.address).into())
+        };
         let mut exchange = pin!(async {
-            let mut open = self.begin_request();
             open.slot = self.multiplexed.slot_for(request);
             if open.slot.is_some()
-                && let Some(response) = self.attempt_multiplexed(dialer, request, &is_sent).await?
+                && let Some(response) = self.attempt_multiplexed(uplink, request, &is_sent).await?
             {
                 return Box::pin(intake.read(response, open)).await.map_err(unreadable);
             }
             open.slot = None;
             // Boxed, because each blocking query would otherwise keep room for a handshake.
-            let attempt = Box::pin(self.attempt(dialer, request, request.body.clone().into(), &is_sent));
+            let attempt = Box::pin(self.attempt(uplink, request, request.body.clone().into(), &is_sent));
             let (response, connection) = attempt.await?;
             let reply = Box::pin(intake.read(response, open)).await.map_err(unreadable)?;
             if matches!(reply, Reply::Whole(_)) {
@@ -187,35 +148,42 @@ impl Server {
         let in_time = async {
             let mut outcome = fair_timeout(request.within, &mut exchange).await;
             let late_since = Instant::now();
-            while outcome.is_none() && is_slow() && late_since.elapsed() < dialer.lease {
-                outcome = fair_timeout(SLOWNESS_CHECK_EVERY, &mut exchange).await;
+            let may_wait =
+                || uplink.ask(|it, now| it.may_wait_longer(now, self.id, request.lane, now - late_since));
+            // A ping exists to find out whether the server is silent.
+            while outcome.is_none() && is_counted && may_wait() {
+                outcome = fair_timeout(LATE_REQUEST_CHECK, &mut exchange).await;
             }
             outcome
         };
         let given_up =
-            if matches!(request.lane, Lane::Background) { &self.was_left } else { &self.went_silent };
+            if request.lane == Lane::Background { &self.ends_background } else { &self.ends_requests };
         let kind = tokio::select! {
             outcome = in_time => match outcome {
                 Some(Ok(reply)) => return Ok(reply),
-                Some(Err(NoAnswer::Unknown(reason))) => return Err(Failure { kind: FailureKind::Broken, reason }),
-                Some(Err(error)) => return Err(Failure { kind: FailureKind::Unsent, reason: error.into_reason() }),
+                Some(Err(NoAnswer::Unknown(cause))) => return Err(Failure { kind: FailureKind::Broken, cause }),
+                Some(Err(error)) => return Err(Failure { kind: FailureKind::Unsent, cause: error.cause().clone() }),
                 None => FailureKind::Late,
             },
             // A write that can't be repeated waits, because its outcome would be unknown otherwise.
             () = given_up.notified(), if request.is_repeatable => FailureKind::Abandoned,
         };
         let kind = if is_sent.load(Ordering::Relaxed) { kind } else { FailureKind::Unsent };
-        Err(Failure { kind, reason: format!("{} doesn't answer", self.address) })
+        Err(Failure { kind, cause: format!("{} doesn't answer", self.address).into() })
     }
 
     /// Sends a request of the agent to this server alone, and reads the whole response.
     pub(super) async fn ask(
         &self,
-        dialer: &Dialer,
+        uplink: &Arc<SharedUplink>,
         request: &ServerRequest,
         intake: &Intake,
     ) -> Result<Answer, String> {
-        match self.exchange(dialer, request, intake).await.map_err(|failure| failure.reason)? {
+        match self
+            .exchange(uplink, request, intake, OpenRequest::default())
+            .await
+            .map_err(|failure| failure.cause.text)?
+        {
             Reply::Whole(answer) => Ok(answer),
             Reply::Long(_) => Err(format!("{}: {TOO_LARGE}", self.address)),
         }
@@ -225,15 +193,12 @@ impl Server {
     /// such connection, or has just closed it.
     async fn attempt_multiplexed(
         &self,
-        dialer: &Dialer,
+        uplink: &Arc<SharedUplink>,
         request: &ServerRequest,
         is_sent: &AtomicBool,
     ) -> Result<Option<Response<Incoming>>, NoAnswer> {
-        let connection = self
-            .multiplexed
-            .open(dialer, &self.address, request.lane)
-            .await
-            .map_err(NoAnswer::Unreachable)?;
+        let connection =
+            self.multiplexed.open(uplink, self, request.lane).await.map_err(NoAnswer::Unreachable)?;
         let Some(connection) = connection else { return Ok(None) };
         is_sent.store(true, Ordering::Relaxed);
         self.send_over(connection, request).await
@@ -256,7 +221,7 @@ impl Server {
     /// connection at any moment, so a request that it hasn't received is sent over a new one.
     pub(super) async fn attempt(
         &self,
-        dialer: &Dialer,
+        uplink: &Arc<SharedUplink>,
         request: &ServerRequest,
         body: Body,
         is_sent: &AtomicBool,
@@ -270,7 +235,8 @@ impl Server {
             }
         }
         is_sent.store(false, Ordering::Relaxed);
-        let stream = dialer.dial(&self.address).await.map_err(NoAnswer::Unreachable)?;
+        let time = uplink.ask(|uplink, now| uplink.allowed(now, CONNECT_TIME));
+        let stream = uplink.dialer.dial(&self.address, &[], time).await.map_err(NoAnswer::Unreachable)?;
         let mut connection = handshake(stream).await.map_err(NoAnswer::Unreachable)?;
         is_sent.store(true, Ordering::Relaxed);
         let response = connection.send_request(message).await.map_err(|error| self.lost(&error))?;
@@ -278,11 +244,11 @@ impl Server {
     }
 
     fn lost(&self, error: &hyper::Error) -> NoAnswer {
-        NoAnswer::Unknown(format!("{}: {}", self.address, with_cause(error)))
+        NoAnswer::Unknown(of_request(&self.address, error))
     }
 
     fn message(&self, request: &ServerRequest, uri: &str, body: Body) -> Result<Request<Body>, NoAnswer> {
-        let invalid = |error: http::Error| NoAnswer::Unreachable(error.to_string());
+        let invalid = |error: http::Error| NoAnswer::Unreachable(error.to_string().into());
         let mut message =
             Request::builder().method(request.method.clone()).uri(uri).body(body).map_err(invalid)?;
         *message.headers_mut() = request.headers.clone();
@@ -319,19 +285,7 @@ impl Server {
     }
 }
 
-/// With TLS 1.3, a server that wants a client certificate says so only in the cause of the first error.
-fn with_cause(error: &hyper::Error) -> String {
-    match std::error::Error::source(error).map(ToString::to_string) {
-        Some(cause) if cause.contains("CertificateRequired") => NEEDS_CERTIFICATE.to_owned(),
-        Some(cause) => format!("{error}: {cause}"),
-        None if error.is_parse() => {
-            "this port is for gRPC or for other servers, or it needs https://".to_owned()
-        }
-        None => error.to_string(),
-    }
-}
-
-async fn handshake(stream: Box<dyn Stream>) -> Result<SendRequest<Body>, String> {
+async fn handshake(stream: Box<dyn Stream>) -> Result<SendRequest<Body>, FailureCause> {
     let (sender, connection) = hyper::client::conn::http1::Builder::new()
         .max_buf_size(HEAD_BYTES_MAX as usize)
         .handshake(TokioIo::new(stream))

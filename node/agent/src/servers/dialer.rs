@@ -1,120 +1,88 @@
-//! Opens connections to servers, and knows how long to wait for them.
+//! Opens connections to servers, and explains their failures.
 
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use std::{error::Error, io, iter, pin::pin, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use spine_consul::host::MULTIPLEXED;
 use spine_net::{DialError, Net, Stream};
 use spine_replica::preface::Prefaced;
-use tokio::time::Instant;
+use tokio_rustls::client::TlsStream;
 
-use super::{
-    ClientTls, ServerAddress,
-    patience::{Patience, beat_max, fair_timeout},
-};
+use super::{ClientTls, FailureCause, ServerAddress, timeout::fair_timeout};
 
-/// Time for which a request waits for a connection, with its TLS handshake.
-pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
-/// Time for the handshake of a multiplexed connection. A server gets thousands at once when another one is
-/// lost. If each agent began anew after a second, it would finish none.
-pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
-/// Reason why a server that demands a client certificate can't be used.
-pub(super) const NEEDS_CERTIFICATE: &str = "it demands a certificate; give --client-cert";
-
-/// Opens connections to servers.
+/// Opens connections to servers. Its errors name the server.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) tls: Arc<ClientTls>,
-    /// True if the connections lead to the ports for gRPC.
-    is_grpc: bool,
-    patience: Arc<Mutex<Patience>>,
-    /// Time to live of the host's lease.
-    pub(super) lease: Duration,
 }
 
 impl Dialer {
-    /// Dialer of a host with this lease.
-    pub(crate) fn new(net: Arc<dyn Net>, tls: Arc<ClientTls>, lease: Duration) -> Self {
-        Self {
-            net,
-            tls,
-            is_grpc: false,
-            patience: Arc::new(Patience::new(lease, Instant::now()).into()),
-            lease,
-        }
+    pub(crate) fn new(net: Arc<dyn Net>, tls: Arc<ClientTls>) -> Self {
+        Self { net, tls }
     }
 
-    pub(super) fn for_grpc(&self) -> Self {
-        Self { is_grpc: true, ..self.clone() }
-    }
-
-    /// Present length of a timeout: the usual one, or more while the servers are slow.
-    pub(super) fn allowed(&self, usual: Duration) -> Duration {
-        usual.mul_f64(self.patience.lock().factor(Instant::now()))
-    }
-
-    /// Longest interval of beats that this host accepts.
-    pub(crate) fn beat_max(&self) -> Duration {
-        beat_max(self.lease)
-    }
-
-    pub(super) fn is_backing_off(&self) -> bool {
-        self.patience.lock().factor(Instant::now()) > 1.0
-    }
-
-    pub(super) fn record_delay(&self, delay: Duration) {
-        self.patience.lock().record(delay, Instant::now());
-    }
-
-    /// Backs off as far as the lease allows.
-    pub(super) fn back_off(&self) {
-        self.record_delay(self.lease);
-    }
-
-    /// The error names the server.
-    pub(crate) async fn dial(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
-        let host = address.at.host.as_str();
+    /// Connects, and offers these protocols if the address has TLS.
+    pub(super) async fn dial(
+        &self,
+        address: &ServerAddress,
+        protocols: &[&str],
+        time: Duration,
+    ) -> Result<Box<dyn Stream>, FailureCause> {
         let dial = async {
             let stream = self.connect(address).await?;
-            if !address.tls {
-                return Ok(stream);
-            }
-            let protocols: &[_] = if self.is_grpc { &["h2"] } else { &[] };
-            let config = self.tls.config(protocols).map_err(|error| error.to_string())?;
-            spine_net::secure(stream, self.tls.name_of(host)?, config).await.map_err(reason)
+            Ok(if address.tls { Box::new(self.handshake(address, protocols, stream).await?) } else { stream })
         };
-        within(self.allowed(CONNECT_TIME_MAX), address, pin!(dial)).await
+        within(time, address, pin!(dial)).await
     }
 
-    /// Connects without a handshake. The error names the server.
-    pub(super) async fn reach(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
-        within(self.allowed(CONNECT_TIME_MAX), address, pin!(self.connect(address))).await
+    /// Connects without a handshake.
+    pub(super) async fn reach(
+        &self,
+        address: &ServerAddress,
+        time: Duration,
+    ) -> Result<Box<dyn Stream>, FailureCause> {
+        within(time, address, pin!(self.connect(address))).await
     }
 
-    /// Makes a connection a multiplexed one. `None` if the server declines: it is of release 0.4.0, or a proxy. The
-    /// error names the server.
+    /// Makes a connection a multiplexed one. `None` if the server declines: it is of release 0.4.0, or a proxy.
     pub(super) async fn negotiate(
         &self,
         address: &ServerAddress,
         stream: Box<dyn Stream>,
-    ) -> Result<Option<Prefaced>, String> {
+        time: Duration,
+    ) -> Result<Option<Prefaced>, FailureCause> {
         let handshake = async {
-            let config = self.tls.config(&[MULTIPLEXED, "http/1.1"]).map_err(|error| error.to_string())?;
-            let stream = spine_net::handshake(stream, self.tls.name_of(&address.at.host)?, config);
-            let stream = stream.await.map_err(tls_reason)?;
+            let stream = self.handshake(address, &[MULTIPLEXED, "http/1.1"], stream).await?;
             if stream.get_ref().1.alpn_protocol() != Some(MULTIPLEXED.as_bytes()) {
                 return Ok(None);
             }
             // With TLS 1.3, only the first read shows whether the server accepts the agent's certificate.
-            Prefaced::begun(Box::new(stream)).await.map(Some).map_err(tls_reason)
+            Prefaced::begun(Box::new(stream)).await.map(Some).map_err(of_handshake)
         };
-        within(self.allowed(HANDSHAKE_TIME), address, pin!(handshake)).await
+        within(time, address, pin!(handshake)).await
     }
 
-    async fn connect(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
-        spine_net::dial(&*self.net, &address.at.host, address.at.port, None).await.map_err(reason)
+    async fn connect(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, FailureCause> {
+        let stream = spine_net::dial(&*self.net, &address.at.host, address.at.port, None).await;
+        // Without the server's address, which the caller adds.
+        stream.map_err(|error| match error {
+            DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string().into(),
+            DialError::NoAddress(_) => "the name has no address".into(),
+            DialError::Tls(_) | DialError::Denied(_) => error.to_string().into(),
+        })
+    }
+
+    async fn handshake(
+        &self,
+        address: &ServerAddress,
+        protocols: &[&str],
+        stream: Box<dyn Stream>,
+    ) -> Result<TlsStream<Box<dyn Stream>>, FailureCause> {
+        let config = self.tls.config(protocols);
+        let config =
+            config.map_err(|error| FailureCause { text: error.to_string(), concerns_certificate: true })?;
+        spine_net::handshake(stream, self.tls.name_of(&address.at.host)?, config).await.map_err(of_handshake)
     }
 }
 
@@ -122,50 +90,87 @@ impl Dialer {
 async fn within<T>(
     time: Duration,
     address: &ServerAddress,
-    step: impl Future<Output = Result<T, String>> + Unpin,
-) -> Result<T, String> {
-    let outcome = fair_timeout(time, step).await.unwrap_or_else(|| Err("no connection".to_owned()));
-    outcome.map_err(|reason| format!("{address}: {reason}"))
+    step: impl Future<Output = Result<T, FailureCause>> + Unpin,
+) -> Result<T, FailureCause> {
+    let outcome = fair_timeout(time, step).await.unwrap_or_else(|| Err("no connection".into()));
+    outcome.map_err(|cause| FailureCause { text: format!("{address}: {cause}"), ..cause })
 }
 
-fn tls_reason(error: io::Error) -> String {
-    if matches!(of_tls(&error), Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired))) {
-        return NEEDS_CERTIFICATE.to_owned();
-    }
-    reason(DialError::Tls(error))
+fn of_handshake(error: io::Error) -> FailureCause {
+    let tls = tls_error(&error).cloned();
+    explained(DialError::Tls(error).to_string(), tls.as_ref())
 }
 
-/// Text of an error without the server's address, which the caller adds.
-fn reason(error: DialError) -> String {
-    match error {
-        DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string(),
-        DialError::NoAddress(_) => "the name has no address".to_owned(),
-        DialError::Tls(ref cause) => match of_tls(cause) {
-            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                format!("{error}; join with an invitation of its cluster, or name its CA with --tls-ca")
-            }
-            Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-                format!("{error}; this port has no TLS: name the server's HTTPS port, or leave out https://")
-            }
-            _ => error.to_string(),
-        },
-        DialError::Denied(_) => error.to_string(),
-    }
+/// Cause of a request's failure. With TLS 1.3, only its first request shows that a server refuses the agent.
+pub(super) fn of_request(address: &ServerAddress, error: &hyper::Error) -> FailureCause {
+    let text = match error.source() {
+        Some(source) => format!("{error}: {source}"),
+        None if error.is_parse() => {
+            "this port is for gRPC or for other servers, or it needs https://".to_owned()
+        }
+        None => error.to_string(),
+    };
+    let cause = explained(text, tls_error(error));
+    FailureCause { text: format!("{address}: {cause}"), ..cause }
 }
 
-fn of_tls(error: &io::Error) -> Option<&rustls::Error> {
-    error.get_ref()?.downcast_ref()
+/// Adds the remedy for an error of TLS.
+fn explained(text: String, tls: Option<&rustls::Error>) -> FailureCause {
+    use AlertDescription as Alert;
+    use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage as Invalid};
+
+    let text = match tls {
+        Some(AlertReceived(Alert::CertificateRequired)) => {
+            "it demands a certificate; give --client-cert".to_owned()
+        }
+        Some(InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            format!("{text}; join with an invitation of its cluster, or name its CA with --tls-ca")
+        }
+        Some(Invalid(InvalidMessage::InvalidContentType)) => {
+            format!("{text}; this port has no TLS: name the server's HTTPS port, or leave out https://")
+        }
+        _ => text,
+    };
+    let concerns_certificate = matches!(
+        tls,
+        Some(
+            InvalidCertificate(_)
+                | AlertReceived(
+                    Alert::BadCertificate
+                        | Alert::CertificateExpired
+                        | Alert::CertificateRequired
+                        | Alert::CertificateRevoked
+                        | Alert::CertificateUnknown
+                        | Alert::UnknownCA
+                        | Alert::UnsupportedCertificate
+                )
+        )
+    );
+    FailureCause { text, concerns_certificate }
+}
+
+/// Error of TLS among the causes of an error. An `io::Error` doesn't name the one that it wraps as its source.
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    let mut causes = iter::successors(Some(error), |error| (*error).source());
+    causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
 }
 
 #[cfg(test)]
 mod tests {
-    use rustls::Error;
-
     use super::*;
 
     #[test]
     fn a_handshake_with_a_plain_port_says_what_to_do() {
-        let reason = tls_reason(io::Error::other(Error::InvalidMessage(InvalidMessage::InvalidContentType)));
-        assert!(reason.ends_with("name the server's HTTPS port, or leave out https://"), "{reason}");
+        let cause =
+            of_handshake(io::Error::other(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)));
+        assert!(cause.text.ends_with("name the server's HTTPS port, or leave out https://"), "{cause}");
+        assert!(!cause.concerns_certificate);
+    }
+
+    #[test]
+    fn a_refused_certificate_is_told_by_its_type() {
+        let refusal = rustls::Error::AlertReceived(AlertDescription::UnknownCA);
+        assert!(of_handshake(io::Error::other(refusal)).concerns_certificate);
+        assert!(!of_handshake(io::Error::other("no route to certificates.example")).concerns_certificate);
     }
 }

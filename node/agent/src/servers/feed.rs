@@ -1,6 +1,8 @@
 //! The feed of a server: its beats, and on the server in use the lists for the agent's [copy](crate::copy).
 
 use std::{
+    convert::Infallible,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -10,16 +12,34 @@ use std::{
 };
 
 use axum::body::Body;
-use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
-use http::{Request, Response, Uri};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::{BoxFuture, Fuse, FusedFuture},
+    stream,
+};
+use http::{Method, Request, Response, Uri};
 use hyper::{body::Incoming, client::conn::http2::SendRequest};
-use spine_consul::host::BEAT_INTERVAL;
+use spine_consul::host::{BEAT_INTERVAL, ServerNews, path};
 use spine_proto::v1::{self, feed_client::FeedClient, follow_response::Kind};
 use tokio::time::Instant;
 use tonic::{Streaming, codegen::Service};
 
-use super::{Server, Servers, beats::Closed, patience::BEAT_DELAY_MAX};
-use crate::{copy::FeedWaker, limits::AGENT_COPY_LAG_MAX};
+use super::{Server, ServerRequest, Servers, beats::Closed};
+use crate::{copy::FeedWaker, limits::AGENT_COPY_LAG_MAX, uplink::ServerEvent};
+
+/// Interval in which a host of a large fleet asks for the spread of reconnects, which the feed doesn't carry.
+const PACE_INTERVAL: Duration = Duration::from_mins(3);
+/// Pause after a server whose feed runs has failed to list the members.
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Values with which the list of members and the pace may change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct NewsVersion {
+    members_index: u64,
+    interval_ms: u32,
+    /// Number of the [`PACE_INTERVAL`], in a large fleet.
+    period: Option<u64>,
+}
 
 /// Open stream of the feed.
 pub(super) struct Feed {
@@ -44,19 +64,65 @@ struct SharedConnection {
     connection: SendRequest<Body>,
 }
 
+impl Servers {
+    /// Reads the feed of a server, and the list of members whenever a beat shows a change.
+    pub(super) async fn read_feed(&self, server: &Server, mut feed: Feed) -> Result<Infallible, Closed> {
+        let opened_at = Instant::now();
+        let mut newest = None;
+        let mut known: Option<NewsVersion> = None;
+        // The lists of services must not wait for that of the servers.
+        let mut fetching = pin!(Fuse::terminated());
+        let mut fetch_at = Instant::now();
+        loop {
+            let beat = {
+                let mut next = pin!(feed.next(server));
+                loop {
+                    tokio::select! {
+                        beat = &mut next => break beat?,
+                        (news, version) = &mut fetching => match news {
+                            Some(news) => {
+                                newest = Some(news);
+                                known = Some(version);
+                                self.take_news(newest.as_ref());
+                            }
+                            None => fetch_at = Instant::now() + FETCH_RETRY_DELAY,
+                        },
+                    }
+                }
+            };
+            // The spread of reconnects changes with the interval, and in a large fleet also without it.
+            let is_large = feed.interval > BEAT_INTERVAL;
+            let period = is_large.then(|| opened_at.elapsed().as_secs() / PACE_INTERVAL.as_secs());
+            let version =
+                NewsVersion { members_index: beat.members_index, interval_ms: beat.interval_ms, period };
+            // A list of other members than the beat's must not replace a newer one.
+            if known.is_some_and(|known| known.members_index == beat.members_index) {
+                self.take_news(newest.as_ref());
+            }
+            if known != Some(version) && fetching.is_terminated() && Instant::now() >= fetch_at {
+                fetching.set(self.fetch_news(server).map(move |news| (news, version)).fuse());
+            }
+        }
+    }
+
+    async fn fetch_news(&self, server: &Server) -> Option<ServerNews> {
+        let request = ServerRequest::own(Method::GET, path::SERVERS, "");
+        serde_json::from_slice(&server.ask(&self.uplink, &request, &self.for_agent).await.ok()?.body).ok()
+    }
+}
+
 impl Feed {
     /// `None` if the server refuses the stream.
     pub(super) async fn open(
         servers: &Arc<Servers>,
-        server: &Arc<Server>,
+        server: &Server,
         connection: SendRequest<Body>,
     ) -> Result<Option<Self>, Closed> {
         let origin: Uri = server.address.to_string().parse().map_err(|_| Closed)?;
         let mut client = FeedClient::with_origin(SharedConnection { connection }, origin);
         let requests =
             Requests { servers: servers.clone(), carrier: FeedWaker::default(), is_closed: Arc::default() };
-        let call = Box::pin(client.follow(requests.stream()));
-        let response = servers.await_message(server, servers.dialer.allowed(BEAT_INTERVAL), call).await;
+        let response = Box::pin(client.follow(requests.stream())).await;
         Ok(response.ok().map(|response| Self {
             responses: response.into_inner(),
             requests,
@@ -66,26 +132,22 @@ impl Feed {
         }))
     }
 
-    pub(super) fn interval(&self) -> Duration {
-        self.interval
-    }
-
     /// Waits for the next beat, and passes the lists on to the copy meanwhile. The stream takes over the
     /// subscriptions once its server is the best one.
-    pub(super) async fn next(&mut self, server: &Arc<Server>) -> Result<v1::FeedBeat, Closed> {
+    async fn next(&mut self, server: &Server) -> Result<v1::FeedBeat, Closed> {
         let Requests { servers, carrier, .. } = &self.requests;
-        let began = Instant::now();
         loop {
-            // Any message shows that the server is alive. On a slow network, a beat waits behind a long list.
-            let within = self.interval + servers.dialer.allowed(BEAT_DELAY_MAX);
-            let message = servers.await_message(server, within, self.responses.message()).await;
-            let message = message.ok().flatten().ok_or(Closed)?;
-            if matches!(&message.kind, Some(Kind::Beat(beat)) if !beat.is_ready) {
-                return Err(Closed);
-            }
-            servers.record_message(server);
-            let is_beat = matches!(message.kind, Some(Kind::Beat(_)));
-            let (is_best, now) = (is_beat && servers.is_best(server), Instant::now());
+            let message = self.responses.message().await.ok().flatten().ok_or(Closed)?;
+            let event = match &message.kind {
+                Some(Kind::Beat(beat)) if !beat.is_ready => return Err(Closed),
+                Some(Kind::Beat(beat)) => {
+                    self.interval = Duration::from_millis(beat.interval_ms.into()).min(AGENT_COPY_LAG_MAX);
+                    ServerEvent::Beat { interval: self.interval, has_leader: beat.has_leader }
+                }
+                Some(_) | None => ServerEvent::Message,
+            };
+            servers.uplink.report(server.id, event);
+            let now = Instant::now();
             let mut table = servers.copies.table();
             let is_carrier = table.is_carried_by(carrier);
             if self.has_carried && !is_carrier {
@@ -96,13 +158,8 @@ impl Feed {
                 Some(Kind::Update(update)) if is_carrier => table.update(&update, now),
                 Some(Kind::Ended(end)) if is_carrier => table.end(end.subscription, now),
                 Some(Kind::Beat(beat)) => {
-                    servers.record_lateness((now - began).saturating_sub(self.interval));
-                    if !beat.has_leader {
-                        servers.expect_load();
-                    }
-                    self.interval = Duration::from_millis(beat.interval_ms.into()).min(AGENT_COPY_LAG_MAX);
                     let datacenter = self.datacenter.get_or_insert_with(|| beat.datacenter.as_str().into());
-                    if is_best && !is_carrier {
+                    if !is_carrier && servers.is_best(server) {
                         table.attach(carrier, datacenter.clone(), &beat.cluster_id, now);
                         self.has_carried = true;
                     }

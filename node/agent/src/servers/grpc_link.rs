@@ -7,12 +7,17 @@ use spine_core::NodeName;
 use spine_replica::world::net::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 
-use super::{ServerAddress, Servers, address, connection::Server};
+use super::{
+    FailureCause, ServerAddress, Servers, address,
+    connection::{OpenRequest, Server},
+};
+use crate::uplink::{Event, timers::CONNECT_TIME};
 
 /// Open connection to the gRPC port of a server.
 pub(crate) struct GrpcLink {
     stream: Box<dyn Stream>,
     server: Arc<Server>,
+    _open: OpenRequest,
 }
 
 /// Member with a gRPC port that this host can use.
@@ -25,13 +30,15 @@ struct GrpcMember {
 impl Servers {
     /// Connects to the best member that accepts. The error has the reason of each.
     pub(crate) async fn open_grpc(&self) -> Result<GrpcLink, String> {
-        self.spread.end();
-        let dialer = self.dialer.for_grpc();
+        self.uplink.handle(Event::ServerNeeded);
+        let time = self.uplink.ask(|uplink, now| uplink.allowed(now, CONNECT_TIME));
         let mut reasons = Vec::new();
         for GrpcMember { grpc, server, .. } in self.grpc_members() {
-            match dialer.dial(&grpc).await {
-                Ok(stream) => return Ok(GrpcLink { stream, server }),
-                Err(reason) => {
+            match self.dialer.dial(&grpc, &["h2"], time).await {
+                Ok(stream) => {
+                    return Ok(GrpcLink { stream, _open: server.begin_request(&self.uplink), server });
+                }
+                Err(FailureCause { text: reason, .. }) => {
                     tracing::warn!(reason, "can't pass gRPC through to a server");
                     reasons.push(reason);
                 }
@@ -52,7 +59,8 @@ impl Servers {
 
     /// The best member first.
     fn grpc_members(&self) -> Vec<GrpcMember> {
-        let (joined, servers) = (self.joined(), self.in_order());
+        let joined = self.joined();
+        let servers = self.uplink.in_order();
         let members = self.members.borrow();
         let member = |server: Arc<Server>| {
             let is_its =
@@ -71,10 +79,9 @@ impl Servers {
 impl GrpcLink {
     /// Copies bytes in both directions, until both sides have ended or the server falls silent.
     pub(crate) async fn carry(mut self, mut client: impl AsyncRead + AsyncWrite + Unpin) {
-        let _open = self.server.begin_request();
         tokio::select! {
             _ = copy_bidirectional(&mut client, &mut self.stream) => {}
-            () = self.server.went_silent.notified() => {}
+            () = self.server.ends_requests.notified() => {}
         }
     }
 }

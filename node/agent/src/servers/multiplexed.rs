@@ -5,7 +5,7 @@
 //!
 //! A response that a program doesn't read fills the window of its own stream, and never that of the connection.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::{Arc, Weak};
 
 use axum::body::Body;
 use futures::{
@@ -17,63 +17,36 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use spine_replica::limits::HEAD_BYTES_MAX;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::Instant,
-};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    Dialer, Lane, ServerAddress, ServerRequest,
-    dialer::{CONNECT_TIME_MAX, HANDSHAKE_TIME},
-    patience::fair_timeout,
+    Dialer, FailureCause, Server, ServerAddress, ServerRequest, SharedUplink, timeout::fair_timeout,
 };
-use crate::limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX, AGENT_SHARED_WINDOW_BYTES};
+use crate::{
+    limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX, AGENT_SHARED_WINDOW_BYTES},
+    uplink::{Dial, DialOutcome, Lane, ServerEvent, ServerId, Transport},
+};
 
-/// Time after which a server that has declined HTTP/2 is asked again. It may have been upgraded.
-const DECLINED_TIME: Duration = Duration::from_mins(1);
 /// Window of a connection that unread responses can't fill: the most that HTTP/2 allows. The windows of the
 /// streams bound the memory.
 pub(crate) const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
-/// Multiplexed connection to one server. It is opened when a request needs it.
+/// Result of a dial. `None` if the server has declined.
+type Dialled = Result<Option<SendRequest<Body>>, FailureCause>;
+
+/// Multiplexed connection to one server. The uplink decides when it is opened and closed.
 pub(super) struct Multiplexed {
-    newest: Mutex<Option<Attempt>>,
+    newest: Mutex<Option<Shared<BoxFuture<'static, Dialled>>>>,
     /// Permits for the requests of programs.
     programs: Arc<Semaphore>,
-    reach: Arc<Mutex<Reach>>,
-    backoff: Mutex<Option<DialBackoff>>,
-    backoff_ended_at: Mutex<Option<Instant>>,
 }
 
-/// Tells whether the server's machine accepts connections. It does so however slow the server is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Reach {
-    /// It has accepted the newest attempt.
-    Accepts,
-    /// It has accepted an earlier one, and this change hasn't been [taken](Multiplexed::take_reach).
-    Stopped,
-    #[default]
-    Unreachable,
-}
-
-/// Time in which no attempt begins.
-#[derive(Clone, Copy)]
-struct DialBackoff {
-    until: Instant,
-    /// Number of those before it.
-    count: u32,
-}
-
-/// Attempt to connect. It runs in a task, so it outlasts the requests that stop waiting for it.
-struct Attempt {
-    began: Instant,
-    /// Time that its handshake may take.
-    handshake_time: Duration,
-    /// True if the server has declined the last attempt. No request waits for this one, or fails with it: the
-    /// connections of HTTP/1.1 may work although the server accepts no new one.
-    follows_decline: bool,
-    /// `None` if the server has declined.
-    outcome: Shared<BoxFuture<'static, Result<Option<SendRequest<Body>>, String>>>,
+/// Reports the steps of a dial.
+struct Reporter {
+    /// Weak, because the uplink's servers keep the connection open.
+    uplink: Weak<SharedUplink>,
+    server: ServerId,
+    dial: Dial,
 }
 
 /// Room for one request on the connection.
@@ -83,13 +56,7 @@ pub(super) struct Slot {
 
 impl Multiplexed {
     pub(super) fn new() -> Self {
-        Self {
-            newest: Mutex::default(),
-            programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX).into(),
-            reach: Arc::default(),
-            backoff: Mutex::default(),
-            backoff_ended_at: Mutex::default(),
-        }
+        Self { newest: Mutex::default(), programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX).into() }
     }
 
     /// `None` if the request needs a connection of its own.
@@ -110,144 +77,68 @@ impl Multiplexed {
         Some(Slot { _permit: permit })
     }
 
-    /// Returns the connection, or `None` if the server speaks only HTTP/1.1.
-    pub(super) async fn open(
-        &self,
-        dialer: &Dialer,
-        address: &ServerAddress,
-        lane: Lane,
-    ) -> Result<Option<SendRequest<Body>>, String> {
+    /// Returns the connection, or `None` if the request must use HTTP/1.1.
+    pub(super) async fn open(&self, uplink: &Arc<SharedUplink>, server: &Server, lane: Lane) -> Dialled {
+        let address = &server.address;
         if !address.tls {
             return Ok(None);
         }
-        let outcome = {
-            let mut newest = self.newest.lock();
-            let last = newest.take_if(|attempt| attempt.is_over());
-            let follows_decline = last.is_some_and(|attempt| attempt.is_declined());
-            if newest.is_none() && self.backoff.lock().is_some_and(|it| Instant::now() < it.until) {
-                // In the words of a timeout, so that the log doesn't alternate between two reasons.
-                return Err(format!("{address} doesn't answer"));
-            }
-            let attempt = newest.get_or_insert_with(|| {
-                Attempt::begin(dialer.clone(), address.clone(), follows_decline, self.reach.clone())
-            });
-            if attempt.is_declined() {
-                return Ok(None);
-            }
-            attempt.outcome.clone()
+        let within = match uplink.change(|uplink, now| uplink.connect(now, server.id, lane)) {
+            Transport::Multiplexed(within) => within,
+            Transport::Http1 => return Ok(None),
+            // In the words of a timeout, so that the log doesn't alternate between two reasons.
+            Transport::BackingOff => return Err(format!("{address} doesn't answer").into()),
         };
-        // Whoever stops waiting begins a second handshake, with the next server.
-        let has_time = matches!(lane, Lane::Background) && dialer.is_backing_off();
-        let within = if has_time { HANDSHAKE_TIME } else { CONNECT_TIME_MAX };
-        let outcome = fair_timeout(dialer.allowed(within), outcome).await;
-        outcome.unwrap_or_else(|| Err(format!("{address}: no connection")))
+        // On another thread, the connection may have been given up meanwhile.
+        let Some(dialled) = self.newest.lock().clone() else { return Ok(None) };
+        fair_timeout(within, dialled).await.unwrap_or_else(|| Err(format!("{address}: no connection").into()))
     }
 
     /// Returns the connection if it is open.
     pub(super) fn current(&self) -> Option<SendRequest<Body>> {
-        let connection = self.newest.lock().as_ref()?.result()?.ok()??;
+        let connection = self.newest.lock().clone()?.now_or_never()?.ok()??;
         (!connection.is_closed()).then_some(connection)
     }
 
-    /// Time at which the open connection was begun.
-    pub(super) fn open_since(&self) -> Option<Instant> {
-        self.current()?;
-        Some(self.newest.lock().as_ref()?.began)
-    }
-
-    pub(super) fn reach(&self) -> Reach {
-        *self.reach.lock()
-    }
-
-    /// Returns [`Reach::Stopped`] only once for each loss.
-    pub(super) fn take_reach(&self) -> Reach {
-        let mut reach = self.reach.lock();
-        let taken = *reach;
-        if taken == Reach::Stopped {
-            *reach = Reach::Unreachable;
-        }
-        taken
-    }
-
-    /// Gives up a connection for which the agent has `waited` in vain, and begins no new one for a time. `length` gets
-    /// the number of the backoffs so far.
-    pub(super) fn back_off(&self, waited: Duration, length: impl FnOnce(u32) -> Duration) {
-        self.close();
-        // Whoever has ended the backoff wants an attempt that begins after that.
-        if self.backoff_ended_at.lock().is_some_and(|at| at.elapsed() < waited) {
-            return;
-        }
-        let mut backoff = self.backoff.lock();
-        let count = backoff.map_or(0, |before| before.count + 1);
-        *backoff = Some(DialBackoff { until: Instant::now() + length(count), count });
-    }
-
-    pub(super) fn end_backoff(&self) {
-        *self.backoff.lock() = None;
-        *self.backoff_ended_at.lock() = Some(Instant::now());
+    /// Connects in a task, which outlasts the requests that stop waiting for it.
+    pub(super) fn dial(&self, uplink: &Arc<SharedUplink>, server: &Server, dial: Dial) {
+        let reporter = Reporter { uplink: Arc::downgrade(uplink), server: server.id, dial };
+        let dialer = uplink.dialer.clone();
+        let address = server.address.clone();
+        let task = tokio::spawn(async move {
+            let reporter = Arc::new(reporter);
+            let dialled = connect(&dialer, &address, reporter.clone()).await;
+            match dialled {
+                Ok(Some(_)) => {}
+                Ok(None) => reporter.report(DialOutcome::Declined),
+                Err(_) => reporter.report(DialOutcome::Closed),
+            }
+            dialled
+        });
+        let dialled = task.map(|ended| ended.unwrap_or_else(|_| Err("the agent is stopping".into())));
+        *self.newest.lock() = Some(dialled.boxed().shared());
     }
 
     /// Lets the connection end with its last request.
     pub(super) fn close(&self) {
-        self.newest.lock().take_if(|attempt| !attempt.is_declined());
-    }
-
-    /// The same after the server was silent. A new connection stays: its server is more likely busy with the
-    /// handshakes of other agents than gone.
-    pub(super) fn close_unless_new(&self) {
-        self.newest.lock().take_if(|attempt| attempt.began.elapsed() > attempt.handshake_time);
+        *self.newest.lock() = None;
     }
 }
 
-impl Attempt {
-    fn begin(
-        dialer: Dialer,
-        address: ServerAddress,
-        follows_decline: bool,
-        reach: Arc<Mutex<Reach>>,
-    ) -> Self {
-        if *reach.lock() == Reach::Accepts {
-            *reach.lock() = Reach::Stopped;
-        }
-        let handshake_time = dialer.allowed(HANDSHAKE_TIME);
-        let task = tokio::spawn(async move {
-            connect(&dialer, &address, &reach)
-                .await
-                .or_else(|reason| if follows_decline { Ok(None) } else { Err(reason) })
-        });
-        let outcome = task.map(|ended| ended.unwrap_or_else(|_| Err("the agent is stopping".to_owned())));
-        Self { began: Instant::now(), handshake_time, follows_decline, outcome: outcome.boxed().shared() }
-    }
-
-    /// `None` while it runs.
-    fn result(&self) -> Option<Result<Option<SendRequest<Body>>, String>> {
-        self.outcome.clone().now_or_never()
-    }
-
-    /// True if requests use HTTP/1.1 for now.
-    fn is_declined(&self) -> bool {
-        self.result().map_or(self.follows_decline, |result| matches!(result, Ok(None)))
-    }
-
-    /// True if the next request needs a new attempt.
-    fn is_over(&self) -> bool {
-        match self.result() {
-            None => false,
-            Some(Ok(Some(connection))) => connection.is_closed(),
-            Some(Ok(None)) => self.began.elapsed() > DECLINED_TIME,
-            Some(Err(_)) => true,
+impl Reporter {
+    fn report(&self, outcome: DialOutcome) {
+        if let Some(uplink) = self.uplink.upgrade() {
+            uplink.report(self.server, ServerEvent::Dialled(self.dial.id, outcome));
         }
     }
 }
 
-async fn connect(
-    dialer: &Dialer,
-    address: &ServerAddress,
-    reach: &Mutex<Reach>,
-) -> Result<Option<SendRequest<Body>>, String> {
-    let stream = dialer.reach(address).await?;
-    *reach.lock() = Reach::Accepts;
-    let Some(stream) = dialer.negotiate(address, stream).await? else { return Ok(None) };
+async fn connect(dialer: &Dialer, address: &ServerAddress, reporter: Arc<Reporter>) -> Dialled {
+    let stream = dialer.reach(address, reporter.dial.connect_time).await?;
+    reporter.report(DialOutcome::Accepted);
+    let Some(stream) = dialer.negotiate(address, stream, reporter.dial.handshake_time).await? else {
+        return Ok(None);
+    };
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .max_header_list_size(HEAD_BYTES_MAX)
@@ -255,7 +146,11 @@ async fn connect(
         .initial_connection_window_size(CONNECTION_WINDOW);
     let handshake = builder.handshake(TokioIo::new(stream)).await;
     let (sender, connection) = handshake.map_err(|error| format!("{address}: {error}"))?;
-    tokio::spawn(super::connection::drive(connection));
+    reporter.report(DialOutcome::Opened);
+    tokio::spawn(async move {
+        super::connection::drive(connection).await;
+        reporter.report(DialOutcome::Closed);
+    });
     Ok(Some(sender))
 }
 

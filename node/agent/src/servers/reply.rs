@@ -23,7 +23,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use tokio::time::Instant;
 
-use super::{Answer, connection::OpenRequest, patience::fair_timeout};
+use super::{Answer, connection::OpenRequest, timeout::fair_timeout};
 use crate::{
     limits::{
         AGENT_ANSWER_BYTES_MAX, AGENT_ANSWER_PAUSE_MAX, AGENT_HELD_BYTES_MAX, AGENT_KEPT_BYTES_MAX,

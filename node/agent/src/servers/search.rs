@@ -9,13 +9,18 @@ use http::Method;
 use spine_server::config::{HostPort, defaults};
 use tokio::time::sleep;
 
-use super::{Health, Server, ServerAddress, ServerRequest, Servers};
-use crate::host::Waiting;
+use super::{Server, ServerAddress, ServerRequest, Servers};
+use crate::{
+    host::Waiting,
+    uplink::{Health, ServerId},
+};
 
 /// Default port for HTTPS.
 const HTTPS_PORT: u16 = 8501;
 /// Default ports of a server. Only a server that has one of them is likely to have the others.
 const USUAL_PORTS: [u16; 4] = [defaults::PEER_PORT, defaults::HTTP_PORT, HTTPS_PORT, defaults::GRPC_PORT];
+/// Id of no server that the uplink knows.
+const UNLISTED: ServerId = ServerId(0);
 /// Pause between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -24,11 +29,11 @@ impl Servers {
     pub(crate) async fn search(self: Arc<Self>) {
         let mut waiting = Waiting::default();
         while self.members.borrow().is_empty() {
-            match self.best_health() {
+            match self.status().health {
                 Health::Ready | Health::NotReady => return,
-                Health::Untried => sleep(Duration::from_millis(50)).await,
+                Health::Untried => self.until(|status| status.health != Health::Untried).await,
                 Health::Silent => match self.try_ports().await {
-                    Ok(found) if self.joined().contains(&found) => return self.recheck.notify_one(),
+                    Ok(found) if self.joined().contains(&found) => return,
                     Ok(found) => {
                         tracing::info!(%found, "--join names another port of this server");
                         *self.found.lock() = Some(found.clone());
@@ -52,8 +57,8 @@ impl Servers {
         addresses.extend(self.joined().iter().flat_map(other_ports));
         addresses.retain(|address| !self.is_own(address));
         let request = &ServerRequest::own(Method::GET, "/readyz", "");
-        let ask = async |address: ServerAddress| match Server::new(address.clone())
-            .ask(&self.dialer, request, &self.for_agent)
+        let ask = async |address: ServerAddress| match Server::new(UNLISTED, address.clone())
+            .ask(&self.uplink, request, &self.for_agent)
             .await
         {
             Ok(answer) if answer.status.is_success() => Ok(address),

@@ -85,11 +85,11 @@ pub(crate) fn gzip(content: impl Read) -> Vec<u8> {
 
 /// Pool that prefers the servers in this order.
 pub(crate) fn servers(addresses: Vec<ServerAddress>) -> Servers {
-    let dialer = Dialer::new(Arc::new(OsNet), Arc::default(), Duration::from_secs(30));
+    let dialer = Dialer::new(Arc::new(OsNet), Arc::default());
+    let name = NodeName::parse("web7").unwrap();
     let servers =
-        Servers::new(dialer, NodeName::parse("web7").unwrap(), Vec::new(), None, Path::new("/nowhere"));
-    let known = |address| PoolEntry { server: Server::new(address).into(), health: Health::Ready };
-    *servers.list.lock() = addresses.into_iter().map(known).collect();
+        Servers::new(dialer, name, Duration::from_secs(30), Vec::new(), None, Path::new("/nowhere"));
+    servers.uplink.set_servers(addresses);
     servers
 }
 
@@ -155,7 +155,7 @@ async fn a_bounded_number_of_connections_stays_open() {
     let request = request(Method::GET);
     let requests = (0..AGENT_IDLE_CONNECTIONS_MAX + 5).map(|_| servers.send(&request));
     assert!(join_all(requests).await.iter().all(Result::is_ok));
-    assert_eq!(servers.in_order()[0].idle_connections(Lane::Agent), AGENT_IDLE_CONNECTIONS_MAX);
+    assert_eq!(servers.uplink.in_order()[0].idle_connections(Lane::Agent), AGENT_IDLE_CONNECTIONS_MAX);
 }
 
 #[tokio::test]
@@ -189,12 +189,14 @@ async fn an_open_read_moves_on_when_its_server_is_silent() {
     let hung = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
     let at = HostPort::new("127.0.0.1", hung.address().unwrap().port());
     let servers = Arc::new(servers(vec![ServerAddress { tls: false, at }, server(OK).await]));
+    let first = servers.uplink.in_order()[0].id;
+    servers.uplink.report(first, ServerEvent::PingAnswered { is_ready: true });
     let blocking = ServerRequest { within: Duration::from_hours(1), ..request(Method::GET) };
     tokio::select! {
-        answer = tokio::time::timeout(Duration::from_mins(1), servers.send(&blocking)) => {
+        answer = timeout(Duration::from_mins(1), servers.send(&blocking)) => {
             assert_eq!(answer.unwrap().unwrap().status, StatusCode::OK);
         }
         () = servers.clone().watch() => unreachable!("it never ends"),
     }
-    assert_eq!(servers.list.lock()[0].health, Health::Silent);
+    assert_eq!(servers.ask(|uplink, _| uplink.health_of(first)), Some(Health::Silent));
 }

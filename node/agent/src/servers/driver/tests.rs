@@ -1,8 +1,9 @@
-//! The watchdog before mock servers with TLS. The network is in memory, so that time can be paused.
+//! The pool and its uplink before mock servers with TLS. The network is in memory, so that time can be paused.
 
-use std::{io, net::SocketAddr};
+use std::{convert::Infallible, io, net::SocketAddr};
 
 use async_trait::async_trait;
+use axum::body::Body;
 use futures::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use hyper::{
@@ -13,7 +14,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use spine_consul::host::{BEAT_INTERVAL, FOLLOW, MULTIPLEXED, ServerList};
+use spine_consul::host::{BEAT_INTERVAL, FOLLOW, MULTIPLEXED, ServerEntry, ServerList};
 use spine_core::NodeName;
 use spine_fixtures::{certificates::Certificates, wait};
 use spine_registry::pace::{Pace, SLOW_BEAT_INTERVAL};
@@ -28,7 +29,13 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::servers::{ClientTls, Dialer, Lane, TlsSettings};
+use crate::{
+    servers::{ClientTls, Dialer, TlsSettings},
+    uplink::{
+        Attempt, AttemptOutcome, Health, RenewalOutcome,
+        timers::{FAILED_INTERVAL, OUTAGE_INTERVAL, PING_INTERVAL, PING_INTERVAL_MIN, PING_TIME},
+    },
+};
 
 const MINUTE: Duration = Duration::from_mins(1);
 /// Delay of a server that hangs.
@@ -48,7 +55,7 @@ struct Mock {
     is_off: bool,
     /// True if it answers each request with 429.
     is_full: bool,
-    /// True if it answers only the watchdog.
+    /// True if it answers only pings and streams.
     ignores_requests: bool,
     beats: BeatMode,
     pace: Pace,
@@ -163,6 +170,8 @@ struct Pool {
     servers: Arc<Servers>,
     /// In the order in which the host prefers them.
     mocks: Vec<SharedMock>,
+    /// Server of the first mock.
+    first: Arc<Server>,
     _certificates: Certificates,
 }
 
@@ -179,19 +188,24 @@ impl Pool {
         let net = MockNet { tls: config.into(), mocks: mocks.clone() };
 
         let tls = ClientTls::new(TlsSettings { ca: Some(certificates.ca()), ..TlsSettings::default() });
-        let dialer = Dialer::new(Arc::new(net), tls.into(), MINUTE / 2);
+        let dialer = Dialer::new(Arc::new(net), tls.into());
         let joined = (1..=count).map(|port| format!("https://127.0.0.1:{port}").parse().unwrap()).collect();
         let name = NodeName::parse("web7").unwrap();
-        let servers = Servers::new(dialer, name, joined, None, certificates.directory());
+        let servers = Servers::new(dialer, name, MINUTE / 2, joined, None, certificates.directory());
         let mocks = servers.addresses().iter().map(|it| mocks[usize::from(it.at.port) - 1].clone()).collect();
-        Self { servers: servers.into(), mocks, _certificates: certificates }
+        Self {
+            first: servers.uplink.in_order().remove(0),
+            servers: servers.into(),
+            mocks,
+            _certificates: certificates,
+        }
     }
 
     /// Three servers, of which the first has just sent a beat.
     async fn watched() -> Self {
         let pool = Self::new(3, MULTIPLEXED);
         tokio::spawn(pool.servers.clone().watch());
-        sleep(2 * BEAT_INTERVAL + TICK_MIN).await;
+        sleep(2 * BEAT_INTERVAL + PING_INTERVAL_MIN).await;
         assert_eq!(pool.handshakes(), [1; 3]);
         pool
     }
@@ -207,7 +221,7 @@ impl Pool {
             mock.lock().pace = Pace::new(10_000, 3);
         }
         tokio::spawn(pool.servers.clone().watch());
-        sleep(12 * SLOW_BEAT_INTERVAL + TICK_MIN).await;
+        sleep(12 * SLOW_BEAT_INTERVAL + PING_INTERVAL_MIN).await;
         assert!(protocol != MULTIPLEXED || pool.handshakes() == [1; 3], "{:?}", pool.handshakes());
         pool
     }
@@ -234,9 +248,32 @@ impl Pool {
         }
     }
 
+    fn has_longer_timeouts(&self) -> bool {
+        self.servers.ask(|uplink, now| uplink.allowed(now, MINUTE)) > MINUTE
+    }
+
+    /// Gives a sign of load, as an election does.
+    fn expect_load(&self) {
+        self.servers
+            .uplink
+            .report(self.first.id, ServerEvent::Beat { interval: SLOW_BEAT_INTERVAL, has_leader: false });
+    }
+
+    fn record_busy(&self) {
+        let server = self.first.id;
+        let attempt =
+            Attempt { server, lane: Lane::Agent, took: Duration::ZERO, outcome: AttemptOutcome::Busy };
+        self.servers.uplink.report(server, ServerEvent::Attempted(attempt));
+    }
+
+    fn renew(&self, outcome: RenewalOutcome) {
+        self.servers.handle(Event::RenewalBegan);
+        self.servers.handle(Event::RenewalEnded(outcome));
+    }
+
     /// Waits until the server that the host prefers has this health.
     async fn first_becomes(&self, health: Health, within: Duration) {
-        let has_it = async || self.servers.list.lock()[0].health == health;
+        let has_it = async || self.servers.ask(|uplink, _| uplink.health_of(self.first.id)) == Some(health);
         wait::until_true(&format!("the server is {health:?}"), within, has_it).await;
     }
 }
@@ -279,33 +316,33 @@ async fn a_silent_server_starts_the_backoff_only_if_it_answers_again() {
     let pool = Pool::watched().await;
     pool.mocks[0].lock().delay = HUNG;
     sleep(MINUTE / 4).await;
-    assert!(!pool.servers.dialer.is_backing_off());
+    assert!(!pool.has_longer_timeouts());
     pool.mocks[0].lock().delay = Duration::ZERO;
     pool.first_becomes(Health::Ready, FAILED_INTERVAL).await;
-    assert!(pool.servers.dialer.is_backing_off());
+    assert!(pool.has_longer_timeouts());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restart_of_a_server_costs_one_handshake_with_the_next_one_and_no_backoff() {
     let pool = Pool::watched().await;
     pool.kill_first();
-    sleep(2 * TICK).await;
+    sleep(2 * PING_INTERVAL).await;
     assert_eq!(pool.handshakes(), [1, 2, 1]);
     pool.mocks[0].lock().refuses_connections = false;
     pool.first_becomes(Health::Ready, FAILED_INTERVAL).await;
-    sleep(2 * TICK).await;
+    sleep(2 * PING_INTERVAL).await;
     assert_eq!(pool.handshakes(), [2, 2, 1]);
-    assert!(!pool.servers.dialer.is_backing_off());
+    assert!(!pool.has_longer_timeouts());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_without_beats_is_asked_once_in_each_tick() {
+async fn a_server_without_beats_is_asked_once_in_each_interval() {
     for (beats, pings) in [(BeatMode::Sent, 1), (BeatMode::Refused, 10), (BeatMode::EndedAfterFirstLine, 10)]
     {
         let pool = Pool::new(1, MULTIPLEXED);
         pool.mocks[0].lock().beats = beats;
         tokio::spawn(pool.servers.clone().watch());
-        sleep(9 * TICK + TICK / 2).await;
+        sleep(9 * PING_INTERVAL + PING_INTERVAL / 2).await;
         assert_eq!(pool.mocks[0].lock().pings, pings, "{beats:?}");
     }
 }
@@ -346,7 +383,7 @@ async fn a_server_that_answers_429_stays_in_use_and_no_other_gets_its_requests()
 async fn in_a_large_fleet_beats_are_rare_and_a_hung_server_is_noticed_within_seven_seconds() {
     let pool = Pool::of_large_fleet().await;
     assert_eq!(pool.mocks[0].lock().pings, 1);
-    assert!(!pool.servers.dialer.is_backing_off());
+    assert!(!pool.has_longer_timeouts());
     pool.mocks[0].lock().delay = HUNG;
     pool.first_becomes(Health::Silent, Duration::from_secs(7)).await;
 }
@@ -358,12 +395,12 @@ async fn in_a_large_fleet_a_host_reconnects_in_its_turn() {
     let request = ServerRequest { lane: Lane::Background, ..ServerRequest::own(Method::GET, "/", "") };
     let began = Instant::now();
     let (answer, ()) = tokio::join!(pool.servers.send(&request), async {
-        sleep(TURN.saturating_sub(TICK_MIN)).await;
+        sleep(TURN.saturating_sub(PING_INTERVAL_MIN)).await;
         assert_eq!(pool.handshakes(), [1; 3]);
     });
     assert_eq!(answer.unwrap().body, LIST);
-    assert!(began.elapsed() < TURN + TICK_MIN, "{:?}", began.elapsed());
-    sleep(2 * TICK).await;
+    assert!(began.elapsed() < TURN + PING_INTERVAL_MIN, "{:?}", began.elapsed());
+    sleep(2 * PING_INTERVAL).await;
     assert_eq!(pool.handshakes(), [1, 2, 1]);
 }
 
@@ -372,14 +409,14 @@ async fn a_program_or_an_urgent_renewal_waits_for_no_turn_and_ends_the_pause() {
     for lane in [Lane::Programs, Lane::Agent] {
         let pool = Pool::of_large_fleet().await;
         pool.kill_first();
-        pool.first_becomes(Health::Silent, TICK).await;
+        pool.first_becomes(Health::Silent, PING_INTERVAL).await;
         let began = Instant::now();
         let send = async |lane| {
             pool.servers.send(&ServerRequest { lane, ..ServerRequest::own(Method::GET, "/", "") }).await
         };
         let (paused, urgent) = tokio::join!(biased; send(Lane::Background), send(lane));
         assert!(paused.is_ok() && urgent.is_ok());
-        assert!(began.elapsed() < TICK_MIN, "{lane:?}: {:?}", began.elapsed());
+        assert!(began.elapsed() < PING_INTERVAL_MIN, "{lane:?}: {:?}", began.elapsed());
     }
 }
 
@@ -394,8 +431,21 @@ async fn in_a_large_fleet_a_server_that_stalls_until_shortly_before_the_turn_kee
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_that_says_no_leader_while_its_beat_is_overdue_is_pinged_again() {
+    let pool = Pool::of_large_fleet().await;
+    pool.mocks[1..].iter().for_each(|mock| mock.lock().refuses_connections = true);
+    pool.mocks[0].lock().delay = Duration::from_secs(3);
+    pool.first_becomes(Health::Silent, Duration::from_secs(12)).await;
+    let server = pool.first.id;
+    let attempt =
+        Attempt { server, lane: Lane::Agent, took: Duration::ZERO, outcome: AttemptOutcome::NoLeader };
+    pool.servers.uplink.report(server, ServerEvent::Attempted(attempt));
+    pool.first_becomes(Health::Ready, Duration::from_secs(10)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_late_request_stays_with_a_server_that_beats() {
-    let (short, long) = (TICK_MIN, Duration::from_secs(7));
+    let (short, long) = (PING_INTERVAL_MIN, Duration::from_secs(7));
     for (lane, within, handshakes) in [
         (Lane::Background, short, [1, 1, 1]),
         (Lane::Programs, long, [1, 1, 1]),
@@ -444,8 +494,10 @@ async fn in_a_large_fleet_a_host_waits_for_a_slow_handshake_after_the_loss_of_it
 #[tokio::test(start_paused = true)]
 async fn the_pause_leaves_time_to_renew_the_lease() {
     let pool = Pool::of_large_fleet().await;
+    pool.renew(RenewalOutcome::Renewed);
+    // One second before a sixth of the lease is left.
+    sleep(Duration::from_secs(24)).await;
     let began = Instant::now();
-    pool.servers.end_pauses_by(began + Duration::from_secs(1));
     pool.kill_first();
     let request = ServerRequest { lane: Lane::Background, ..ServerRequest::own(Method::GET, "/", "") };
     pool.servers.send(&request).await.unwrap();
@@ -467,36 +519,36 @@ async fn in_a_large_fleet_a_host_keeps_its_connection_and_dials_seldom_while_all
 async fn in_a_large_fleet_a_machine_that_is_off_costs_the_connection_to_a_slow_server_only_once() {
     let pool = Pool::of_large_fleet().await;
     pool.mocks[2].lock().is_off = true;
-    pool.servers.expect_load();
+    pool.expect_load();
     pool.delay_all(Duration::from_secs(15));
     sleep(MINUTE * 3 / 2).await;
-    let is_reached = pool.servers.in_order().iter().any(|server| server.multiplexed.current().is_some());
+    let is_reached =
+        pool.servers.uplink.in_order().iter().any(|server| server.multiplexed.current().is_some());
     assert!(is_reached);
     pool.delay_all(Duration::from_secs(8));
-    let is_served = async || pool.servers.best_health() == Health::Ready;
+    let is_served = async || pool.servers.status().health == Health::Ready;
     wait::until_true("a server is ready", Duration::from_secs(25), is_served).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_late_handshake_with_another_slow_server_replaces_no_connection() {
     let pool = Pool::of_large_fleet().await;
-    pool.servers.expect_load();
+    pool.expect_load();
     pool.mocks[0].lock().delay = Duration::from_secs(25);
     pool.mocks[1].lock().delay = Duration::from_secs(8);
     pool.mocks[2].lock().delay = Duration::from_secs(8);
-    let kept = pool.servers.best().unwrap();
-    let since = kept.multiplexed.open_since();
     pool.first_becomes(Health::Silent, MINUTE).await;
     pool.delay_all(Duration::from_secs(15));
     sleep(MINUTE).await;
-    assert_eq!(kept.multiplexed.open_since(), since);
+    assert!(pool.first.multiplexed.current().is_some());
+    assert_eq!(pool.handshakes()[0], 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_sign_of_load_lasts_while_all_servers_are_reached_and_silent() {
     for (hung, is_off, lasts) in [(3, false, true), (3, true, false), (1, false, false)] {
         let pool = Pool::of_large_fleet().await;
-        pool.servers.expect_load();
+        pool.expect_load();
         for mock in &pool.mocks[..hung] {
             let mut mock = mock.lock();
             (mock.delay, mock.is_off) = (HUNG, is_off);
@@ -509,13 +561,12 @@ async fn in_a_large_fleet_a_sign_of_load_lasts_while_all_servers_are_reached_and
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_cut_that_refuses_connections_ends_the_kept_one_despite_a_sign_of_load() {
     let pool = Pool::of_large_fleet().await;
-    let first = pool.servers.best().unwrap();
-    pool.servers.expect_load();
+    pool.expect_load();
     pool.delay_all(HUNG);
     for mock in &pool.mocks {
         mock.lock().refuses_connections = true;
     }
-    let is_closed = async || first.multiplexed.current().is_none();
+    let is_closed = async || pool.first.multiplexed.current().is_none();
     wait::until_true("the connection is closed", Duration::from_secs(16), is_closed).await;
 }
 
@@ -533,25 +584,28 @@ async fn in_a_large_fleet_a_cut_that_refuses_connections_is_no_sign_of_load() {
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_slow_server_is_tried_at_once_when_no_connection_is_left() {
     let pool = Pool::of_large_fleet().await;
-    pool.servers.expect_load();
+    pool.expect_load();
     pool.delay_all(HUNG);
     sleep(MINUTE).await;
     pool.delay_all(Duration::ZERO);
     pool.kill_first();
-    let is_served = async || pool.servers.best_health() == Health::Ready;
-    wait::until_true("a server is ready", 3 * OUTAGE_TICK, is_served).await;
+    let is_served = async || pool.servers.status().health == Health::Ready;
+    wait::until_true("a server is ready", 3 * OUTAGE_INTERVAL, is_served).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_urgent_renewal_leaves_the_kept_connection_of_a_server_that_stays_hung() {
     let pool = Pool::of_large_fleet().await;
-    pool.servers.expect_load();
+    pool.expect_load();
     pool.delay_all(HUNG);
     sleep(MINUTE).await;
     pool.mocks[1].lock().delay = Duration::ZERO;
-    pool.servers.end_dial_backoffs();
-    wait::until_true("a server is ready", 20 * TICK, async || pool.servers.best_health() == Health::Ready)
-        .await;
+    pool.renew(RenewalOutcome::Failed);
+    pool.renew(RenewalOutcome::Failed);
+    wait::until_true("a server is ready", 20 * PING_INTERVAL, async || {
+        pool.servers.status().health == Health::Ready
+    })
+    .await;
     assert!(pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.is_ok());
 }
 
@@ -562,7 +616,7 @@ async fn in_a_large_fleet_a_server_whose_beats_are_all_too_late_gets_no_request_
     pool.delay_all(Duration::from_secs(7));
     sleep(MINUTE).await;
     for _ in 0..20 {
-        assert_eq!(pool.servers.send(&background(TICK)).await.unwrap().body, LIST);
+        assert_eq!(pool.servers.send(&background(PING_INTERVAL)).await.unwrap().body, LIST);
     }
     let own = pool.mocks[0].lock();
     assert_eq!([own.handshakes, own.streams, own.pings], [1, 1, 21]);
@@ -575,7 +629,7 @@ async fn in_a_large_fleet_a_background_request_leaves_a_hung_server_in_the_hosts
     {
         let pool = Pool::of_large_fleet_with(protocol).await;
         if is_busy {
-            pool.servers.record_busy();
+            pool.record_busy();
         }
         pool.mocks[0].lock().delay = HUNG;
         let began = Instant::now();
@@ -591,10 +645,11 @@ async fn in_a_large_fleet_a_background_request_leaves_a_hung_server_in_the_hosts
 #[tokio::test(start_paused = true)]
 async fn a_background_request_waits_at_most_a_lease_longer_while_all_servers_are_silent() {
     let pool = Pool::of_large_fleet().await;
-    pool.servers.record_busy();
+    pool.record_busy();
     pool.delay_all(HUNG);
-    let (first, began) = (pool.servers.best().unwrap(), Instant::now());
-    let (outcome, _) = pool.servers.try_at(&first, &background(TICK), &pool.servers.for_agent).await;
-    assert!(outcome.is_err() && pool.servers.are_others_as_slow());
+    let began = Instant::now();
+    let (outcome, _) =
+        pool.servers.try_at(&pool.first, &background(PING_INTERVAL), &pool.servers.for_agent).await;
+    assert!(outcome.is_err() && pool.servers.ask(crate::uplink::Uplink::are_others_as_slow));
     assert_eq!(began.elapsed().as_secs(), 31);
 }

@@ -37,7 +37,7 @@ pub(super) fn busy_interval(lease: Duration) -> Duration {
 }
 
 impl Urgency {
-    /// True if the renewal needn't try another server while the watchdog prefers this one.
+    /// True if the renewal needn't try another server while this one is the best.
     pub(super) fn may_stay(self) -> bool {
         let has_time = self.may_be_overloaded && self.left > self.lease / 3;
         self.lease >= PATIENT_LEASE_MIN && (self.setback != Some(Setback::Failed) || has_time)

@@ -1,0 +1,168 @@
+//! Task that drives the [`Uplink`](crate::uplink::Uplink): it keeps its timeouts, and owns its pings and streams. These
+//! also bring the list of members.
+
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use http::{HeaderValue, Method};
+use spine_consul::host::{FEED, ServerNews, path};
+use tokio::{
+    task::{AbortHandle, JoinError, JoinSet},
+    time::{Instant, sleep_until},
+};
+
+use super::{Remembered, Server, ServerRequest, Servers};
+use crate::{
+    disk,
+    uplink::{Action, Event, Lane, Load, ServerEvent, ServerId},
+};
+
+/// Tasks of the driver. They end when this is dropped.
+#[derive(Default)]
+struct Tasks {
+    /// Each returns the reason why its server can't be used, if there is one.
+    pings: JoinSet<(Arc<Server>, Result<(), String>)>,
+    readers: JoinSet<()>,
+    streams: HashMap<ServerId, AbortHandle>,
+}
+
+impl Servers {
+    /// Watches the servers, until it is dropped.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        // Apart from each other, because a slow disk must not hide a silence.
+        tokio::join!(biased; self.keep_members_saved(), self.drive());
+    }
+
+    async fn drive(self: &Arc<Self>) {
+        let mut tasks = Tasks::default();
+        let mut reasons = HashMap::new();
+        loop {
+            for action in self.uplink.take_work() {
+                self.carry_out(action, &mut tasks);
+            }
+            tokio::select! {
+                biased;
+                Some(ended) = tasks.pings.join_next() => {
+                    match ended.map_err(JoinError::try_into_panic) {
+                        Ok((server, result)) => self.log_change(&mut reasons, &server, result),
+                        // Without a result, the server would never be pinged again.
+                        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                        // The runtime is shutting down.
+                        Err(Err(_)) => return,
+                    }
+                }
+                Some(_) = tasks.readers.join_next() => {}
+                () = self.uplink.has_work.notified() => {}
+                () = sleep_until(self.uplink.ask(|uplink, _| uplink.next_timeout())) => {
+                    self.uplink.handle(Event::Timeout);
+                }
+            }
+        }
+    }
+
+    fn carry_out(self: &Arc<Self>, action: Action, tasks: &mut Tasks) {
+        match action {
+            Action::Ping { server, within, lane } if let Some(server) = self.uplink.server(server) => {
+                let servers = self.clone();
+                tasks.pings.spawn(async move {
+                    let result = servers.ping(&server, within, lane).await;
+                    (server, result)
+                });
+            }
+            Action::OpenStream(id) if let Some(server) = self.uplink.server(id) => {
+                tasks.streams.insert(id, tasks.readers.spawn(self.clone().read_beats(server)));
+            }
+            Action::CloseStream(id) if let Some(reader) = tasks.streams.remove(&id) => reader.abort(),
+            Action::ReportOutage(Load::Normal) => self.copies.table().give_up(Instant::now()),
+            Action::ReportOutage(Load::Expected | Load::Busy) => {
+                self.copies.table().await_return(Instant::now());
+            }
+            // The server has left the list since.
+            Action::Ping { .. } | Action::OpenStream(_) | Action::CloseStream(_) => {}
+            Action::Dial(..)
+            | Action::Disconnect(_)
+            | Action::CloseIdle(_)
+            | Action::EndRequests(_)
+            | Action::EndBackgroundRequests(_) => unreachable!("it was carried out under the lock"),
+        }
+    }
+
+    /// Asks a server whether it is ready, and reports the result. The error says why it can't be used.
+    async fn ping(&self, server: &Server, within: Duration, lane: Lane) -> Result<(), String> {
+        let get = async |path| {
+            let mut request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, path, "") };
+            request.headers.insert(FEED, HeaderValue::from_static("true"));
+            let answer = server.ask(&self.uplink, &request, &self.for_agent).await;
+            answer.inspect_err(|_| self.uplink.report(server.id, ServerEvent::PingFailed))
+        };
+        let mut answer = get(path::SERVERS).await?;
+        if answer.is_unknown_route() {
+            answer = get("/readyz").await?;
+        }
+        server.set_has_feed(answer.headers.contains_key(FEED));
+        let news = serde_json::from_slice::<ServerNews>(&answer.body).ok();
+        let is_ready = news.as_ref().map_or(!answer.status.is_server_error(), |news| news.list.is_ready);
+        // First, so that no stream is opened to an address that a member is about to replace.
+        self.learn_members(news.as_ref());
+        self.uplink.report(server.id, ServerEvent::PingAnswered { is_ready });
+        self.take_news(news.as_ref());
+        if is_ready {
+            Ok(())
+        } else {
+            Err(format!("{} isn't ready: it starts, or has no leader", server.address))
+        }
+    }
+
+    /// Logs the result of a ping if it differs from the last one. `reasons` has the last failure of each server.
+    fn log_change(
+        &self,
+        reasons: &mut HashMap<ServerId, String>,
+        server: &Server,
+        result: Result<(), String>,
+    ) {
+        match result {
+            Ok(()) if reasons.remove(&server.id).is_some() => {
+                tracing::info!(server = server.address.to_string(), "a server answers again");
+            }
+            Err(reason) if reasons.get(&server.id) != Some(&reason) => {
+                tracing::warn!(reason, "a server can't be used");
+                reasons.insert(server.id, reason);
+            }
+            Ok(()) | Err(_) => {}
+        }
+        reasons.retain(|id, _| self.uplink.server(*id).is_some());
+    }
+
+    /// Uses the newest list of a server that has answered or sent a beat. An unchanged one counts too: another server
+    /// may have named outdated members meanwhile.
+    pub(super) fn take_news(&self, news: Option<&ServerNews>) {
+        if let Some(news) = news.filter(|news| news.list.is_ready) {
+            self.uplink.handle(Event::Spread(news.pace().spread));
+        }
+        self.learn_members(news);
+    }
+
+    fn learn_members(&self, news: Option<&ServerNews>) {
+        if let Some(news) =
+            news.filter(|news| news.list.is_ready && news.list.servers != *self.members.borrow())
+        {
+            self.members.send_replace(news.list.servers.clone());
+            self.rank();
+        }
+    }
+
+    async fn keep_members_saved(&self) {
+        let mut changes = self.members.subscribe();
+        while changes.changed().await.is_ok() {
+            let members = changes.borrow_and_update().clone();
+            let found = self.found.lock().as_ref().map(ToString::to_string);
+            let content = serde_json::to_vec(&Remembered { joined: self.given.clone(), found, members })
+                .expect("it has only texts");
+            if let Err(error) = disk::replace(self.file.clone(), content).await {
+                tracing::warn!(file = %self.file.display(), %error, "can't keep the list of servers");
+            }
+        }
+    }
+}
