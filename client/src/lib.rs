@@ -13,6 +13,21 @@
 //!
 //! Responses are the messages of the API ([`proto`]), whose definitions document every field.
 
+// | file or folder | content |
+// |---|---|
+// | `pool.rs`, `pool/` | servers and their connections. `attempt.rs` says which calls are sent again, and where; `silence.rs` finds hung servers; `names.rs` looks names up; `resumed.rs` continues a stream at another server, and `read_ahead.rs` reads it for its caller |
+// | `session.rs` | numbers of writes, so that they may be sent again |
+// | `watch.rs`, `follow/` | watches without a gap; copies of keys and typed values that follow one |
+// | `service/` | the guard that keeps an instance registered; `run.rs` says which process owns it |
+// | `feed.rs`, `feed/` | copies of services. Invariant: only complete lists are shown |
+// | `resolver/` | instances of a service, and channels to them. It follows the feed; `follow.rs` and `view.rs` are for servers without one. `view.rs`, `breaker.rs` and `balancer.rs` are pure |
+// | `lease/`, `queue/` | renewals and the time that is left; taking, sharing, watching and releasing the place of a lock |
+// | `runtime.rs` | which work runs on which runtime |
+//
+// Invariants: a write that may have been applied is sent again only under its number, or if repeating it changes
+// nothing more; an error says "not applied" only if no attempt can have had an effect; each call may be cancelled at
+// any point.
+
 mod address;
 mod admin;
 mod audit;

@@ -9,6 +9,8 @@
 //! `table` decides what is subscribed, and when a list may be used. `list` holds one service. `read` answers
 //! Consul's requests. Whatever the copy can't answer goes to a server, as if there were no copy. While no server
 //! answers, lookups get the lists of `last`, however old they are.
+//!
+//! Invariants: the copy answers only while a timely beat names a leader, and only once it has the host's last write.
 
 mod last;
 mod list;

@@ -6,6 +6,9 @@
 //! left on a server's node, and `moving` replaces it by that of the host. `preflight` refuses a registration before
 //! a part of it is made, and `status` converts failures. A server gets every other call as it is. `grants` has the
 //! rules for a grant of one API, and `warnings` logs the instances that don't come to the host.
+//!
+//! Invariants: a native call gets no default token; an instance leaves a server's node only if it can't serve for
+//! another machine.
 
 mod grants;
 mod moving;

@@ -19,6 +19,8 @@
 //!   theirs from its arrival, so theirs ends later.
 //! - A row that a renewal calls missed isn't answered until a later one has vouched for it.
 //! - Nothing here is stored. The servers take back what a restarted agent doesn't list.
+//!
+//! Invariant: no row ends before its TTL has passed since the last repeat that anybody answered.
 
 #[cfg(test)]
 mod tests;

@@ -16,6 +16,10 @@
 //!
 //! Invariant: no wrong answer makes a key vanish from both sides. If the owner has really lost a key, and
 //! nothing tells that from a client's deletion, its copy is protected only by the limit on deletions.
+//!
+//! A copy is deleted after three checks: `inspector.rs` finds the known cluster and all rights, `keys/guard.rs`
+//! admits the deletion, and the owner says that this very key is gone. The count of deletions is durable before one
+//! is sent. After a restore of Spine, `keys/copier/restore.rs` holds all changes of the old registry's keys.
 
 mod condition;
 mod consul;

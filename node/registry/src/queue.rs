@@ -37,6 +37,9 @@
 //! In doubt, a place is kept although no call waits for it. The next call finds it, `Release` removes it, and
 //! it ends with its lease. The opposite error would be two holders of one lock. A place that is kept will
 //! hold the lock, so its client is never told that nothing was applied: see [`PlaceFailure`].
+//!
+//! The end of a lease deletes its keys, but a holder's key stays for the lease's lock delay, so that clients which
+//! read the queue themselves wait, too. A fencing number is a revision, so each later holder has a greater one.
 
 use std::{fmt::Display, sync::Arc};
 

@@ -2,6 +2,10 @@
 //!
 //! It has no listeners for clients. Those belong to the [`server`](crate), and an embedder needs none.
 //! Several nodes may run in one process.
+//!
+//! [`Node::stop`] hands leadership over before any stream ends, answers open requests, and writes a checkpoint if
+//! there is time. `halt` and dropping it wait for nothing. Invariants: no acknowledged write depends on a step of the
+//! stop; nobody writes into a directory that another node has opened.
 
 mod stop;
 

@@ -17,6 +17,10 @@
 //!
 //! The crate depends on no other crate of Spine. It reaches the disk through [`files`] and [`lock`], which a
 //! simulation replaces.
+//!
+//! A write is acknowledged after a flush of its log group on a majority. A checkpoint is written once, flushed,
+//! read back and compared by digest before it counts. Two are kept, and the log is cut behind the older one. A flush
+//! that fails is never repeated, and nothing after it is acknowledged.
 
 pub mod atomic_file;
 pub mod checkpoint;

@@ -1,4 +1,7 @@
 //! Table of audit records.
+//!
+//! The hash of each record covers the one before. Invariant: the chain is cut only at its beginning, and the hash
+//! before the cut is kept.
 
 use std::sync::Arc;
 

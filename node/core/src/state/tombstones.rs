@@ -1,5 +1,7 @@
 //! Rules for the [tombstones of hosts](crate::catalog::HostRowId): which removals leave one, and when it
 //! goes.
+//!
+//! Invariant: a restore leaves no tombstone, so agents send the rows that it has lost.
 
 use super::State;
 use crate::{

@@ -2,6 +2,9 @@
 //!
 //! A list is first encoded into one body, which has a length and which equal requests can share. If that grows
 //! beyond a limit, or beyond the memory, the rest is encoded while the client reads.
+//!
+//! The budget counts what a list's state keeps of rows that were overwritten since, and ends the oldest readers when
+//! that is too much. Invariant: a list that is cut ends as an error of the transport, and no agent keeps it.
 
 use std::{
     fmt,

@@ -13,6 +13,10 @@
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on etcd's messages, and on nothing that implements
 //! the registry.
+//!
+//! A watch stream is one task. Its watchers read the history of the keys, each from its own revision. Invariants: a
+//! progress notice names only a revision up to which everything was sent; no directory is touched before a whole
+//! snapshot file is accepted.
 
 mod auth;
 mod call;

@@ -14,6 +14,11 @@
 //! then say so.
 //!
 //! The crate depends on `spine-registry`, `spine-model` and `spine-core`, and on nothing that implements the registry.
+//!
+//! `chart.rs` and `graph.rs` compute the geometry of drawings, and `diff.rs` compares values. `condition.rs` tells a
+//! maintenance from a failure. `repair/` plans a change for its preview, and again before its guarded write.
+//! Invariants: what the reader may not read is shown as unknown; a repair is written only with the warnings that it
+//! has shown.
 
 mod actions;
 mod chart;

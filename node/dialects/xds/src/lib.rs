@@ -18,6 +18,11 @@
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on `spine-proto`, on `spine-model` for the
 //! filters of subsets, and on nothing that implements the registry.
+//!
+//! For TCP each known caller has a filter chain of its own (`build/sidecar/tcp.rs`), so that an intention closes only
+//! its connections. `server/refusal.rs` closes the port of a sidecar whose credential is refused. `build/readings.rs`
+//! and `build/gateway/ambiguous.rs` handle paths that servers read in different ways. `build/http.rs` has the
+//! settings with which HTTP passes unchanged. Whatever can't evaluate the permissions of an intention denies.
 
 pub mod bootstrap;
 mod build;

@@ -1,4 +1,7 @@
 //! Detection of servers that have failed, and of those that are alive again.
+//!
+//! The state assigns the checks of a failed server to others, and refuses reports from an earlier assignment. A check
+//! keeps its status until the new server has run it. Invariant: no service leaves the lists because a server died.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,7 @@
 //! Decisions about members: join, promotion and removal. They follow from what the leader sees. Nothing here
 //! waits or sends requests.
+//!
+//! A new server is a learner until it has caught up. Invariant: one change of the members at a time.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -11,6 +11,8 @@
 //! about the length of the outage. A service that is gone for good costs an eighth more probes. If only this
 //! server finds a check critical, another one is asked after every run, because no other server probes the
 //! check otherwise.
+//!
+//! Invariant: a server probes only what its own state says.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -9,6 +9,8 @@
 //! | that clients leave room for the rest of a restore | only on the leader, by [`RestoreRoom`] |
 //! | that a client names no server's request session | on the server that received the request, which alone knows who chose the number |
 //! | pause near the quota | on the server that received the request. The leader answers all requests of a call together, so a pause there would also delay those that never wait |
+//!
+//! Invariant: a refusal for memory is in no entry, so servers of any size apply the same log.
 
 use std::{collections::VecDeque, fmt::Debug, sync::Arc, time::Duration};
 

@@ -4,6 +4,10 @@
 //! calls to the old one are given up, and their requests are sent to the new one at once. A command keeps its
 //! number, so that it is applied once. A renewal needs none, because it has the same effect if it is applied
 //! twice.
+//!
+//! The client's credential, address and API go with a request. This server answers once it has applied the request's
+//! index, so that the client can read its own write. Invariant: a request is forwarded once at most, and never sent
+//! again under another number.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,4 +1,8 @@
 //! Authorizer of the leader, the report of refusals, and writes whose credential the leader can't verify yet.
+//!
+//! The server that receives a write with a client's number checks that the session is this client's, because an entry
+//! can't tell who chose the number. A repeated request needs the rights of its first attempt. Invariant: no client
+//! names a server's session.
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 

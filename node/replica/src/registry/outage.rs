@@ -7,6 +7,9 @@
 //!
 //! Cluster time runs only while the leader serves, and nothing expires at other times. This module only
 //! decides, from what it is given. [`State::extensions`] says whose deadlines are extended.
+//!
+//! Invariants: a pulse waits until a majority has answered after the earliest deadline; outages extend a deadline
+//! once between two renewals.
 
 use std::time::Duration;
 

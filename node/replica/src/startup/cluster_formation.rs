@@ -3,6 +3,10 @@
 //!
 //! The decisions are made elsewhere ([`bootstrap::next_step`], [`crate::members`],
 //! [`old_disk`](super::old_disk)). This module sends requests, waits, and carries the decisions out.
+//!
+//! The first founder by name fixes the cluster id and the members, durably, and begins the log. Invariants: no Raft
+//! starts before its identity is durable; a server that restarts casts no vote and begins no campaign before another
+//! one has confirmed its disk.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,8 @@
 //! End of the time in which a server that requires TLS still accepts plain text.
+//!
+//! Servers announce TLS when they introduce themselves, and use it with each peer where it has worked. Plain text is
+//! refused once TLS works with all members, and that is recorded (decision 0017). Invariant: only a server's
+//! certificate opens the port for peers then.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,6 @@
 //! Verdict on each item of an import. An item is left out with anything that it needs.
+//!
+//! Invariant: nothing is written while something that restricts it is left out.
 
 use std::collections::BTreeMap;
 
