@@ -1,31 +1,26 @@
 //! A map with a limit of bytes.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    hash::Hash,
-};
+use std::hash::Hash;
+
+use lru::LruCache;
 
 /// Map that drops its least recently used entries when it exceeds a limit of bytes.
 #[derive(Debug)]
-pub(super) struct Cache<K, V> {
+pub(super) struct Cache<K: Eq + Hash, V> {
     bytes_max: usize,
     bytes: usize,
-    entries: HashMap<K, Entry<V>>,
-    /// Keys by the number of their last use.
-    by_use: BTreeMap<u64, K>,
-    uses: u64,
+    entries: LruCache<K, Entry<V>>,
 }
 
 #[derive(Debug)]
 struct Entry<V> {
     value: V,
-    used: u64,
     bytes: usize,
 }
 
-impl<K: Clone + Eq + Hash, V> Cache<K, V> {
+impl<K: Eq + Hash, V> Cache<K, V> {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: 0, entries: HashMap::new(), by_use: BTreeMap::new(), uses: 0 }
+        Self { bytes_max, bytes: 0, entries: LruCache::unbounded() }
     }
 
     /// Replaces the value of a key. An entry of more `bytes` than the limit only removes the earlier value.
@@ -34,60 +29,49 @@ impl<K: Clone + Eq + Hash, V> Cache<K, V> {
         if bytes > self.bytes_max {
             return;
         }
-        self.uses += 1;
-        self.by_use.insert(self.uses, key.clone());
-        self.entries.insert(key, Entry { value, used: self.uses, bytes });
+        self.entries.put(key, Entry { value, bytes });
         self.bytes += bytes;
-        while self.bytes > self.bytes_max
-            && let Some((_, oldest)) = self.by_use.pop_first()
-        {
-            self.remove(&oldest);
+        while self.bytes > self.bytes_max {
+            self.drop_oldest();
         }
     }
 
     pub(super) fn remove(&mut self, key: &K) {
-        if let Some(entry) = self.entries.remove(key) {
-            self.by_use.remove(&entry.used);
-            self.bytes -= entry.bytes;
-        }
+        self.bytes -= self.entries.pop(key).map_or(0, |entry| entry.bytes);
     }
 
     /// Drops the least recently used entries while they are expired.
     pub(super) fn drop_oldest_while(&mut self, is_expired: impl Fn(&V) -> bool) {
-        while let Some(oldest) = self.by_use.first_entry()
-            && is_expired(&self.entries[oldest.get()].value)
-        {
-            let key = oldest.remove();
-            self.remove(&key);
+        while self.entries.peek_lru().is_some_and(|(_, oldest)| is_expired(&oldest.value)) {
+            self.drop_oldest();
         }
     }
 
     /// Returns the value of a key, and counts that as a use.
     pub(super) fn get(&mut self, key: &K) -> Option<&mut V> {
-        let entry = self.entries.get_mut(key)?;
-        self.by_use.remove(&entry.used);
-        self.uses += 1;
-        entry.used = self.uses;
-        self.by_use.insert(self.uses, key.clone());
-        Some(&mut entry.value)
+        Some(&mut self.entries.get_mut(key)?.value)
     }
 
     /// Returns the value of a key, without counting that as a use.
     pub(super) fn peek(&self, key: &K) -> Option<&V> {
-        self.entries.get(key).map(|entry| &entry.value)
+        Some(&self.entries.peek(key)?.value)
     }
 
     /// Entries in the order of their use, the last one at the end.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.by_use.values().map(|key| (key, &self.entries[key].value))
+        self.entries.iter().rev().map(|(key, entry)| (key, &entry.value))
     }
 
     pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &K> {
-        self.by_use.values()
+        self.entries.iter().rev().map(|(key, _)| key)
     }
 
     #[cfg(test)]
     pub(super) fn is_within_limit(&self) -> bool {
-        self.bytes <= self.bytes_max && self.by_use.len() == self.entries.len()
+        self.bytes <= self.bytes_max
+    }
+
+    fn drop_oldest(&mut self) {
+        self.bytes -= self.entries.pop_lru().map_or(0, |(_, entry)| entry.bytes);
     }
 }
