@@ -27,7 +27,7 @@ const ENDED_WITHIN: Duration = Duration::from_mins(1);
 
 /// Exit code of a command or a server that is refused.
 pub const REFUSED: i32 = 4;
-/// Option with which this release writes its last checkpoint on a busy machine, too, as older ones do.
+/// Option with which a server writes its last checkpoint on a busy machine, too. Releases before 0.6.0 always do.
 pub const PATIENT_STOP: &str = "--stop-within=1m";
 /// Secret of the first management token in tests of upgrades.
 pub const ROOT: &str = "5ec2e700-0000-4000-8000-000000000001";

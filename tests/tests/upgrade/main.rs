@@ -293,7 +293,7 @@ fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
     let new = spine_process::binary();
     let place = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(["n1", "n2", "n3"].map(|name| place.path().join(name)), place.path());
-    (0..SERVERS).for_each(|at| cluster.set_binary(at, &old, &[]));
+    (0..SERVERS).for_each(|at| cluster.set_binary(at, &old, &[PATIENT_STOP]));
     cluster.start_all();
     let (mut keys, late) = (0, 2);
 
