@@ -414,13 +414,12 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         Ok(()) => {}
     }
     let id = lease::node_id(directory, &*world.rng).map_err(unusable)?;
-    let own_port = settings.http.as_ref().map(|at| at.port);
     let servers = Servers::new(
         dialer,
         settings.name.clone(),
         settings.lease,
         settings.servers.clone(),
-        own_port,
+        settings.http.clone(),
         directory,
     );
     let node = NodeDefinition {

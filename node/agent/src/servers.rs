@@ -35,6 +35,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spine_consul::host::ServerEntry;
 use spine_core::NodeName;
+use spine_server::config::HostPort;
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -84,8 +85,8 @@ pub(super) struct Servers {
     found: Mutex<Option<ServerAddress>>,
     /// Servers that are used beside the members: the given ones, until a search or a renewal replaces them.
     joined: Mutex<Vec<ServerAddress>>,
-    /// Port of the agent's own HTTP API.
-    own_port: Option<u16>,
+    /// Address of the agent's own HTTP API.
+    own: Option<HostPort>,
     file: PathBuf,
     pub(super) members: watch::Sender<Vec<ServerEntry>>,
     uplink: Arc<SharedUplink>,
@@ -128,7 +129,7 @@ impl Servers {
         host: NodeName,
         lease: Duration,
         joined: Vec<ServerAddress>,
-        own_port: Option<u16>,
+        own: Option<HostPort>,
         directory: &Path,
     ) -> Self {
         let file = directory.join(FILE);
@@ -148,7 +149,7 @@ impl Servers {
             given,
             joined: found.clone().map_or(joined, |found| vec![found]).into(),
             found: found.into(),
-            own_port,
+            own,
             file,
             members,
             for_agent: Intake::for_agent(),
@@ -170,7 +171,7 @@ impl Servers {
 
     /// True if the agent itself listens there.
     fn is_own(&self, address: &ServerAddress) -> bool {
-        address.at.is_loopback() && Some(address.at.port) == self.own_port
+        self.own.as_ref().is_some_and(|own| address::leads_to(&address.at, own))
     }
 
     /// True if the connections to the members have TLS.

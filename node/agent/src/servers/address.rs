@@ -1,6 +1,6 @@
 //! Addresses of servers, and the order in which a host prefers them. Nothing here blocks.
 
-use std::{cmp::Reverse, fmt, str::FromStr};
+use std::{cmp::Reverse, fmt, net::IpAddr, str::FromStr};
 
 use sha2::{Digest, Sha256};
 use spine_consul::host::ServerEntry;
@@ -83,6 +83,14 @@ pub(super) fn usable(joined: &[ServerAddress], advertised: &str) -> Option<Serve
     (is_near || !at.is_loopback()).then(|| ServerAddress { tls: joined.iter().any(|server| server.tls), at })
 }
 
+/// True if a loopback address may lead to a listener of this machine. Others of `127.0.0.0/8` are other listeners.
+pub(super) fn leads_to(address: &HostPort, listener: &HostPort) -> bool {
+    let ip = |at: &HostPort| at.host.parse::<IpAddr>().ok();
+    let is_other =
+        ip(address).zip(ip(listener)).is_some_and(|(to, bound)| to != bound && !bound.is_unspecified());
+    address.is_loopback() && address.port == listener.port && !is_other
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -110,6 +118,23 @@ mod tests {
         }
         for wrong in ["", "s1:http", "ftp://s1", "s1/v1", "https://"] {
             assert_eq!(server(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_server_at_another_loopback_address_is_not_the_agent_itself() {
+        for (address, listener, is_own) in [
+            ("127.0.0.1:8500", "127.0.0.1:8500", true),
+            ("127.0.0.1:8500", "localhost:8500", true),
+            ("127.0.0.12:8500", "0.0.0.0:8500", true),
+            ("127.0.0.12:8500", "127.0.0.29:8500", false),
+            ("127.0.0.1:8501", "127.0.0.1:8500", false),
+        ] {
+            assert_eq!(
+                leads_to(&address.parse().unwrap(), &listener.parse().unwrap()),
+                is_own,
+                "{address} {listener}"
+            );
         }
     }
 

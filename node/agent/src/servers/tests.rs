@@ -5,7 +5,6 @@ use std::{
 
 use futures::future::join_all;
 use spine_replica::world::net::{Net, OsNet, Stream};
-use spine_server::config::HostPort;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
