@@ -24,6 +24,7 @@ use spine_consul::{
     AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE,
     host::{ERROR_CODE, RIGHTS},
     instances::listed_service,
+    internal::classify,
     offer::{self, HostWrite},
 };
 use spine_core::ServiceName;
@@ -425,7 +426,8 @@ impl Proxy {
             body,
             within: ANSWER_TIME,
             lane: Lane::Programs,
-            is_repeatable: parts.method.is_safe(),
+            is_repeatable: parts.method.is_safe()
+                || classify(&parts.method, parts.uri.path()).class.is_renewal(),
             // A server builds the response to `HEAD` too, and the agent never learns its size.
             suspect_for: if parts.method.is_safe() { Duration::MAX } else { Duration::ZERO },
         }
@@ -617,6 +619,17 @@ mod tests {
             };
             assert_eq!((&*answer.text(), answer.headers.get(header::CONTENT_ENCODING)), (body, None));
         }
+    }
+
+    #[tokio::test]
+    async fn of_the_writes_of_programs_only_a_renewal_goes_to_a_second_server() {
+        let (proxy, _place) = proxy_for(&MockServer::start(OK).await).await;
+        let is_repeatable = |path: &str| {
+            let (parts, ()) = Request::put(path).body(()).unwrap().into_parts();
+            proxy.request(&parts, Bytes::new()).is_repeatable
+        };
+        assert!(is_repeatable("/v1/session/renew/5e"));
+        assert!(!is_repeatable("/v1/session/create") && !is_repeatable("/v1/kv/a"));
     }
 
     #[tokio::test]

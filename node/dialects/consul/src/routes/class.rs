@@ -19,6 +19,13 @@ pub struct RouteClass {
     pub(crate) is_protective: bool,
 }
 
+impl RouteClass {
+    /// True if the request only moves a deadline, so that it does no harm twice.
+    pub fn is_renewal(self) -> bool {
+        self == RENEWAL
+    }
+}
+
 /// Size that a response may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseSize {
