@@ -12,6 +12,7 @@
 pub mod gate;
 mod places;
 mod requests;
+mod reserve;
 mod usage;
 
 use std::{

@@ -27,10 +27,13 @@ use spine_registry::{
     internal::route::Priority,
     memory::{Budget, REQUEST_BYTES, Reservation, Use},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::places::{Place, Places, may_take};
+use super::{
+    places::{Place, Places, may_take},
+    reserve::{ReservePlace, SharedReserve},
+};
 use crate::{
     limits::{
         HEAD_TIME_MAX, KEPT_CONNECTIONS_PARTS, RENEWAL_CONNECTIONS_MAX, RESERVE_CONNECTIONS_MAX,
@@ -42,6 +45,9 @@ use crate::{
 /// Memory of a connection with TLS and HTTP/2, without its requests.
 const CONNECTION_BYTES: u64 = 48 << 10;
 
+/// Time between two warnings that the open files are used up.
+const WARNING_PAUSE: Duration = Duration::from_mins(1);
+
 /// Limits that all ports of a process share.
 #[derive(Debug)]
 pub struct ConnectionGate {
@@ -49,12 +55,14 @@ pub struct ConnectionGate {
     address_limit: u32,
     by_address: Places,
     address_reserve: Places,
-    shared_reserve: Places,
+    shared_reserve: SharedReserve,
     /// `None` at an agent.
     budget: Option<Budget>,
     /// Open files that one connection may need.
     files_each: usize,
     open_files: fn() -> OpenFiles,
+    /// Time of the last warning that the open files are used up.
+    warned_at: Mutex<Option<Instant>>,
 }
 
 /// Gate of one port.
@@ -110,7 +118,7 @@ struct PermitState {
     of_address: Place,
     exceeds_address_limit: bool,
     shortage: Option<Shortage>,
-    shared_reserve: Option<Place>,
+    shared_reserve: Option<Arc<ReservePlace>>,
     /// Time until which it may stay in a reserve. `None` before its first request with priority.
     kept_until: Option<Instant>,
 }
@@ -158,10 +166,8 @@ impl ConnectionGate {
             address_limit,
             by_address: Places::for_each_client(address_limit),
             address_reserve: Places::for_each_client(RESERVE_CONNECTIONS_MAX),
-            shared_reserve: Places::shared(
-                RENEWAL_CONNECTIONS_MAX.min(open_files().for_renewals()),
-                usize::MAX,
-            ),
+            shared_reserve: SharedReserve::new(RENEWAL_CONNECTIONS_MAX.min(open_files().for_renewals())),
+            warned_at: Mutex::default(),
             budget: None,
             files_each: 1,
             open_files,
@@ -184,9 +190,23 @@ impl ConnectionGate {
     }
 
     fn files_refusal(&self) -> Refusal {
-        let what = "connections for this process's limit of open files (LimitNOFILE=, ulimit -Hn)".into();
+        // A client of an agent may get the refusal of either.
+        let process = if self.budget.is_some() { "server" } else { "agent" };
+        let what =
+            format!("connections for the {process}'s limit of open files (LimitNOFILE=, ulimit -Hn)").into();
         let limit = (self.open_files)().for_clients() / self.files_each;
         Refusal::Shortage("open_files", Error::Overloaded { what, limit: limit as u64 })
+    }
+
+    fn warn_of_files(&self) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(
+                "clients have used up their share of the open files, so new connections serve only renewals; raise \
+                 the limit (LimitNOFILE=, ulimit -Hn), or find the client that keeps connections open"
+            );
+        }
     }
 
     fn reserve(&self, client: &Client, by: Use, bytes: u64) -> Result<Option<Reservation>, Refusal> {
@@ -234,6 +254,7 @@ impl PortGate {
             gate.reserve(client, Use::Connections, CONNECTION_BYTES)
                 .map_err(|refusal| (Shortage::Memory, refusal))
         } else {
+            gate.warn_of_files();
             Err((Shortage::OpenFiles, gate.files_refusal()))
         };
         let memory = match room {
@@ -267,6 +288,7 @@ impl ConnectionPermit {
             && (state.kept_until.is_none() || !is_of_program)
         {
             state.kept_until = Some(Instant::now() + HEAD_TIME_MAX);
+            state.shared_reserve.iter().for_each(|place| self.gate.shared_reserve.keep(place));
         }
         drop(state);
         let closing = match &exceeded {
@@ -287,7 +309,8 @@ impl ConnectionPermit {
     /// Returns once this connection must give up its place in a reserve, and be closed.
     pub async fn until_evicted(&self) -> Refusal {
         while self.state.lock().is_in_reserve() {
-            sleep(RESERVE_SILENCE_MAX).await;
+            let displaced = self.state.lock().shared_reserve.as_ref().map(|place| place.displaced.clone());
+            let _ = timeout(RESERVE_SILENCE_MAX, displaced.unwrap_or_default().notified()).await;
             if let Some(refusal) = self.eviction() {
                 return refusal;
             }
@@ -298,7 +321,8 @@ impl ConnectionPermit {
     fn eviction(&self) -> Option<Refusal> {
         let mut state = self.state.lock();
         let refusal = self.check_room(&mut state).err()?;
-        let is_idle = state.kept_until.is_none_or(|until| until <= Instant::now());
+        let is_displaced = state.shared_reserve.as_ref().is_some_and(|place| place.is_lost());
+        let is_idle = is_displaced || state.kept_until.is_none_or(|until| until <= Instant::now());
         let would_get_file =
             || Descriptor::lowest_free().is_some_and(|free| self.gate.has_file(&self.client, free));
         (is_idle || state.shortage == Some(Shortage::OpenFiles) && would_get_file()).then_some(refusal)

@@ -1,5 +1,6 @@
 use std::iter;
 
+use futures::FutureExt;
 use spine_registry::memory::MemoryLimit;
 
 use super::*;
@@ -39,8 +40,8 @@ fn treatment(permit: &ConnectionPermit, priority: Priority) -> (Option<&'static 
     (result.err().map(|refusal| refusal.limit()), closing)
 }
 
-#[test]
-fn an_address_beyond_its_limit_gets_a_few_connections_for_renewals() {
+#[tokio::test(start_paused = true)]
+async fn an_address_beyond_its_limit_gets_a_few_connections_for_renewals() {
     let gate = || ConnectionGate::new(Some(2), many_files);
     assert_eq!(flood(&port(gate(), Reserves::Shared), &address(1)).len(), 2);
     let port = port(gate(), Reserves::All);
@@ -67,11 +68,11 @@ async fn a_connection_stays_in_a_reserve_only_while_it_brings_renewals() {
         reserve.until_evicted().await;
         assert_eq!(began.elapsed(), expected);
     }
-    tokio::time::timeout(9 * HEAD_TIME_MAX, ordinary.until_evicted()).await.unwrap_err();
+    timeout(9 * HEAD_TIME_MAX, ordinary.until_evicted()).await.unwrap_err();
 }
 
-#[test]
-fn without_memory_a_few_more_connections_serve_renewals_and_nothing_else() {
+#[tokio::test(start_paused = true)]
+async fn without_memory_a_few_more_connections_serve_renewals_and_nothing_else() {
     let port = with_little_memory();
     let mut open = flood(&port, &Client::Local);
     assert_eq!(in_reserve(&open), RENEWAL_CONNECTIONS_MAX);
@@ -86,8 +87,8 @@ fn without_memory_a_few_more_connections_serve_renewals_and_nothing_else() {
     assert_eq!(treatment(&reserve, READ), (None, Closing::Never));
 }
 
-#[test]
-fn a_flood_of_connections_and_requests_leaves_memory_and_reserve_places_to_others() {
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_connections_and_requests_leaves_memory_and_reserve_places_to_others() {
     let port = with_little_memory();
     let flooding = flood(&port, &address(1));
     assert_eq!(in_reserve(&flooding), RENEWAL_CONNECTIONS_MAX / 2);
@@ -97,8 +98,8 @@ fn a_flood_of_connections_and_requests_leaves_memory_and_reserve_places_to_other
     assert_eq!(treatment(&others[0], READ), (None, Closing::Never));
 }
 
-#[test]
-fn a_flood_leaves_open_files_to_other_addresses_and_to_everything_else() {
+#[tokio::test(start_paused = true)]
+async fn a_flood_leaves_open_files_to_other_addresses_and_to_everything_else() {
     let port = port(ConnectionGate::new(None, || OpenFiles::with_limit(1_024)), Reserves::All);
     let mut open = Vec::new();
     let counts = [1, 2, 3].map(|host| {
@@ -123,4 +124,17 @@ async fn a_connection_with_a_kept_file_is_closed_once_its_client_can_get_another
     let began = Instant::now();
     reserve.until_evicted().await;
     assert_eq!(began.elapsed(), RESERVE_SILENCE_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_displaces_the_oldest_idle_connection_of_its_client_from_a_full_reserve() {
+    let port = with_little_memory();
+    let mut open = flood(&port, &Client::Local);
+    let reserve = open.split_off(open.len() - RENEWAL_CONNECTIONS_MAX);
+    assert_eq!(treatment(&reserve[0], RENEWAL).0, None);
+    tokio::time::advance(crate::limits::RESERVE_GRACE).await;
+    let new = port.open(&Client::Local, None).unwrap();
+    assert_eq!(treatment(&new, RENEWAL).0, None);
+    let is_evicted = |permit: &ConnectionPermit| permit.until_evicted().now_or_never().is_some();
+    assert_eq!([0, 1, 2].map(|at| is_evicted(&reserve[at])), [false, true, false]);
 }
