@@ -190,7 +190,8 @@ fn a_deregistration_survives_a_full_disk() {
         // The agent would register a stored instance again before it passes a new one on.
         register(&agent, "new", 2);
         let services = http::get_json(&agent.url("/v1/agent/services")).expect("the agent answers");
-        assert_eq!(Vec::from_iter(services.as_object().expect("services by id").keys()), ["kept", "new"]);
+        let ids: Vec<_> = services.as_object().expect("services by id").keys().collect();
+        assert_eq!(ids, ["kept", "new"]);
     });
 }
 
