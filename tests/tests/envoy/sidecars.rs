@@ -138,8 +138,8 @@ impl Scenario<'_> {
             self.mesh.put("agent/service/deregister/v1", &Value::Null);
             drop(v1);
             split("v2=100");
-            // Left are the servers, and `empty` and `api~v2` with their clusters for WebSockets.
-            self.await_stat("cluster_manager.active_clusters", 5);
+            // Left are the servers, and `empty`, `api~v2` and its successors, each with a cluster for WebSockets.
+            self.await_stat("cluster_manager.active_clusters", 7);
         });
     }
 
