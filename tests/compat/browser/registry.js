@@ -69,7 +69,7 @@ const tokenOf = async (Description) => JSON.parse(await put("acl/token", { Descr
 async function registerMeshed(token, service, number, { version = "v1", upstreams = [] } = {}) {
   const [ID, Node, Address] = [`${service}-${number}`, `web${number}`, `10.0.1.${number}`];
   const Upstreams = upstreams.map((DestinationName, at) => ({ DestinationName, LocalBindPort: 9000 + at }));
-  const Proxy = { DestinationServiceName: service, DestinationServiceID: ID, Upstreams };
+  const Proxy = { DestinationServiceName: service, DestinationServiceID: ID, LocalServicePort: 8080, Upstreams };
   const sidecar = { ID: `${ID}-sidecar-proxy`, Service: `${service}-sidecar-proxy`, Kind: "connect-proxy", Port: 21000, Proxy };
   for (const Service of [{ ID, Service: service, Port: 8080 }, sidecar]) {
     const Check = { CheckID: Service.ID, ServiceID: Service.ID, Name: "HTTP /health", Status: "passing", Output: "200 OK" };

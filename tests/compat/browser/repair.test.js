@@ -234,7 +234,7 @@ test("a changed key appears in the timeline, and a share says why it has no inst
   assert.match(await operator.locator(".verdict").innerText(), /v1 80%[^]*sidecars[^]*v2 10%[^]*in maintenance[^]*v3 10%[^]*No instance matches/);
   await inspect(operator, "repair/shares");
   await operator.goto("overview");
-  assert.match(await operator.locator(".verdict").innerText(), /photo\s+no share has a healthy instance/);
+  assert.match(await operator.locator(".verdict").innerText(), /photo is down: its split sends calls[^]*spine split photo --clear/);
   await operator.goto("repair/drain/web2");
   assert.equal(await operator.getByText("through the mesh will fail").count(), 0);
   spine("maint", "write", "checkout-1");
