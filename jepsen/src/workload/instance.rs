@@ -50,7 +50,8 @@ impl Instance {
         self.address
     }
 
-    /// Sets the behaviour from now on. Existing connections are closed.
+    /// Sets the behaviour from now on. Existing connections are closed, unless the service hangs: a closed
+    /// connection is a sign of life, which a silent service doesn't give.
     pub(crate) fn set(&self, state: InstanceState) {
         self.state.send_replace(state);
     }
@@ -64,7 +65,6 @@ impl Drop for Instance {
 
 async fn serve(listener: TcpListener, address: SocketAddr, mut state: watch::Receiver<InstanceState>) {
     let (mut listener, born) = (Some(listener), Instant::now());
-    // All connections are closed when the state changes.
     let mut connections = JoinSet::new();
     loop {
         if *state.borrow_and_update() == InstanceState::Stopped {
@@ -86,15 +86,16 @@ async fn serve(listener: TcpListener, address: SocketAddr, mut state: watch::Rec
         tokio::select! {
             biased;
             changed = state.changed() => {
-                connections.abort_all();
                 if changed.is_err() {
                     return;
+                }
+                if *state.borrow() != InstanceState::Hung {
+                    connections.abort_all();
                 }
             }
             accepted = accepted => {
                 if let Ok((stream, _)) = accepted {
-                    let state = *state.borrow();
-                    connections.spawn(answer(stream, state, born));
+                    connections.spawn(answer(stream, state.clone(), born));
                 }
             }
             Some(_) = connections.join_next() => {}
@@ -103,7 +104,11 @@ async fn serve(listener: TcpListener, address: SocketAddr, mut state: watch::Rec
 }
 
 /// Responds to requests, one after another, until the other side closes the connection.
-async fn answer(mut stream: TcpStream, state: InstanceState, born: Instant) -> io::Result<()> {
+async fn answer(
+    mut stream: TcpStream,
+    state: watch::Receiver<InstanceState>,
+    born: Instant,
+) -> io::Result<()> {
     let mut request = Vec::new();
     loop {
         if timeout(HELD, stream.read_buf(&mut request)).await?? == 0 {
@@ -113,6 +118,7 @@ async fn answer(mut stream: TcpStream, state: InstanceState, born: Instant) -> i
             continue;
         }
         request.clear();
+        let state = *state.borrow();
         let is_well = match state {
             InstanceState::Up => true,
             InstanceState::Failing | InstanceState::Stopped => false,
@@ -125,5 +131,30 @@ async fn answer(mut stream: TcpStream, state: InstanceState, born: Instant) -> i
         let status = if is_well { "200 OK" } else { "500 Internal Server Error" };
         let answer = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
         stream.write_all(answer.as_bytes()).await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\n\r\n";
+
+    /// A probe that is under way would otherwise observe a failure, which no outage holds.
+    #[tokio::test]
+    async fn a_service_that_begins_to_hang_closes_no_connection() {
+        let instance = Instance::start(Ipv4Addr::LOCALHOST.into()).await.unwrap();
+        let mut probe = TcpStream::connect(instance.address()).await.unwrap();
+        let mut response = Vec::new();
+        probe.write_all(REQUEST).await.unwrap();
+        probe.read_buf(&mut response).await.unwrap();
+        assert!(response.starts_with(b"HTTP/1.1 200"));
+
+        instance.set(InstanceState::Hung);
+        probe.write_all(REQUEST).await.unwrap();
+        let heard = timeout(Duration::from_millis(200), probe.read_buf(&mut response)).await;
+        assert!(heard.is_err(), "{heard:?}");
     }
 }
