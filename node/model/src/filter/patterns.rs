@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use lru::LruCache;
 use parking_lot::Mutex;
 use regex::Regex;
 use regex_syntax::ast::{self, Ast, RepetitionKind, RepetitionRange};
@@ -14,9 +15,9 @@ use super::{FilterError, lex::Token};
 use crate::limits;
 
 /// Expressions that clients have sent: about 25 MiB at most.
-static SENT: LazyLock<Mutex<Cache>> = LazyLock::new(|| Cache::new(256));
+static SENT: LazyLock<Mutex<Cache>> = LazyLock::new(|| Cache::new(512));
 /// Expressions of binding rules and subsets. They are apart, so that no reader can displace them.
-static STORED: LazyLock<Mutex<Cache>> = LazyLock::new(|| Cache::new(2_048));
+static STORED: LazyLock<Mutex<Cache>> = LazyLock::new(|| Cache::new(4_096));
 
 /// Compiled regular expression.
 #[derive(Debug)]
@@ -166,37 +167,30 @@ fn copies(repetition: &RepetitionKind) -> usize {
     }
 }
 
-/// Compiled expressions in two generations. A full young one replaces the old one, which drops what wasn't
-/// used since.
+/// Compiled expressions. The least recently used ones are dropped, but never the last one.
 struct Cache {
-    young: Patterns,
-    old: Patterns,
-    /// Sum of [`Size::weight`] in the young generation, and its limit.
+    patterns: LruCache<String, Arc<Pattern>>,
+    /// Sum of [`Size::weight`], and its limit.
     weight: usize,
     weight_max: usize,
 }
 
 impl Cache {
     fn new(weight_max: usize) -> Mutex<Self> {
-        Mutex::new(Self { young: Patterns::new(), old: Patterns::new(), weight: 0, weight_max })
+        Mutex::new(Self { patterns: LruCache::unbounded(), weight: 0, weight_max })
     }
 
     fn get(&mut self, text: &str) -> Option<Arc<Pattern>> {
-        if let Some(pattern) = self.young.get(text) {
-            return Some(pattern.clone());
-        }
-        let (text, pattern) = self.old.remove_entry(text)?;
-        self.insert(text, pattern.clone());
-        Some(pattern)
+        self.patterns.get(text).cloned()
     }
 
     fn insert(&mut self, text: String, pattern: Arc<Pattern>) {
-        self.weight = self.weight.saturating_add(pattern.size.weight());
-        if self.weight > self.weight_max {
-            self.old = std::mem::take(&mut self.young);
-            self.weight = pattern.size.weight();
+        self.weight += pattern.size.weight();
+        // Two threads may have compiled the same text.
+        self.weight -= self.patterns.put(text, pattern).map_or(0, |same| same.size.weight());
+        while self.weight > self.weight_max && self.patterns.len() > 1 {
+            self.weight -= self.patterns.pop_lru().map_or(0, |(_, oldest)| oldest.size.weight());
         }
-        self.young.insert(text, pattern);
     }
 }
 
@@ -213,8 +207,7 @@ mod tests {
             let again = find(&cache, "a", |_| panic!("compiled again")).unwrap();
             assert!(Arc::ptr_eq(&first, &again));
         }
-        let cache = cache.lock();
-        assert!(cache.young.len() + cache.old.len() <= 8);
+        assert_eq!(cache.lock().patterns.len(), 4);
     }
 
     #[test]
