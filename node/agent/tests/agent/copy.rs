@@ -443,17 +443,23 @@ async fn a_settled_answer_of_the_copy_equals_the_servers_after_any_history() {
         ] {
             play.compare(&format!("/v1/{request}stale&token={token}"), &history).await;
         }
-        // The first answer of each pair follows a write, so it comes from a server unless a beat is faster.
         for question in ["A web.service.consul", "AAAA web.service.consul", "SRV blue.web.service.consul"] {
-            play.write_through_agent().await;
-            let (expected, is_copied) = play.pair.resolve(question).await;
-            play.pair.copied(STALE).await;
-            let (records, is_copied_now) = play.pair.resolve(question).await;
-            assert_eq!(records, expected, "{question} after {history:?}");
-            resolved += usize::from(is_copied_now && !is_copied);
+            // The first answer follows a write, so it comes from a server unless a beat is faster. The second one
+            // comes from the copy unless a beat is late.
+            for _ in 0..3 {
+                play.write_through_agent().await;
+                let (expected, is_copied) = play.pair.resolve(question).await;
+                play.pair.copied(STALE).await;
+                let (records, is_copied_now) = play.pair.resolve(question).await;
+                assert_eq!(records, expected, "{question} after {history:?}");
+                if is_copied_now && !is_copied {
+                    resolved += 1;
+                    break;
+                }
+            }
         }
     }
-    assert!(holds > 0 && resolved > 0, "{holds} holds; the copy has resolved {resolved} names");
+    assert!(holds > 0 && resolved >= 10, "{holds} holds; the copy has resolved {resolved} names");
 }
 
 #[tokio::test(flavor = "multi_thread")]
