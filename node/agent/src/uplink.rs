@@ -234,7 +234,8 @@ impl Uplink {
             ServerEvent::Message => self.record_message(now, at),
             ServerEvent::StreamEnded => self.close_stream(at),
             ServerEvent::RequestBegan => server.open_requests += 1,
-            // Rare beats would show a hung server too late for a short TTL, and none shows one that gets no requests.
+            // Rare beats would show a hung server too late for a short TTL, and beats don't show that requests fail to
+            // arrive.
             ServerEvent::RequestSlow => server.ping.is_wanted |= self.load.at(now) == Load::Normal,
             ServerEvent::RequestEnded => {
                 server.open_requests = server.open_requests.saturating_sub(1);

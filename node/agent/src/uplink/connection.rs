@@ -12,7 +12,7 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct Connection {
     /// `None` while there is no connection, and no attempt to get one.
-    newest: Option<Dialled>,
+    newest: Option<NewestDial>,
     dials: u64,
     pub(super) reach: Reach,
     backoff: Option<Backoff>,
@@ -20,7 +20,7 @@ pub(super) struct Connection {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Dialled {
+struct NewestDial {
     dial: Dial,
     began: Instant,
     stage: Stage,
@@ -76,7 +76,7 @@ pub(super) enum Reach {
     /// It has accepted the newest dial.
     Accepts,
     /// It has accepted an earlier one, and this change hasn't been [taken](Connection::take_reach).
-    JustLost,
+    AcceptedEarlier,
     #[default]
     Unreachable,
 }
@@ -99,7 +99,7 @@ impl Uplink {
         let connection = &mut self.servers[at].connection;
         let next_stage = match connection.newest {
             None => Some(Stage::Dialling),
-            Some(Dialled { stage: Stage::Declined, began, .. }) if now - began > DECLINED_TIME => {
+            Some(NewestDial { stage: Stage::Declined, began, .. }) if now - began > DECLINED_TIME => {
                 Some(Stage::Redialling)
             }
             Some(_) => None,
@@ -111,9 +111,9 @@ impl Uplink {
                 connect_time: self.load.allowed(now, CONNECT_TIME),
                 handshake_time: self.load.allowed(now, HANDSHAKE_TIME),
             };
-            connection.newest = Some(Dialled { dial, began: now, stage });
+            connection.newest = Some(NewestDial { dial, began: now, stage });
             if connection.reach == Reach::Accepts {
-                connection.reach = Reach::JustLost;
+                connection.reach = Reach::AcceptedEarlier;
             }
             self.actions.push_back(Action::Dial(id, dial));
         }
@@ -177,10 +177,10 @@ impl Connection {
         self.newest.take_if(|newest| now - newest.began > newest.dial.handshake_time).is_some()
     }
 
-    /// Returns [`Reach::JustLost`] only once for each loss.
+    /// Returns [`Reach::AcceptedEarlier`] only once for each loss.
     pub(super) fn take_reach(&mut self) -> Reach {
         let taken = self.reach;
-        if taken == Reach::JustLost {
+        if taken == Reach::AcceptedEarlier {
             self.reach = Reach::Unreachable;
         }
         taken

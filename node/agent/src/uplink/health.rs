@@ -240,7 +240,7 @@ impl Uplink {
     }
 
     /// Gives up a server for which the agent has `waited` in vain.
-    fn call_silent(&mut self, now: Instant, at: usize, waited: Duration) {
+    pub(super) fn call_silent(&mut self, now: Instant, at: usize, waited: Duration) {
         let server = &self.servers[at];
         let is_refused = waited <= QUICK_FAILURE;
         // It has sent beats until now, so its process has died, and its other hosts will reconnect. An idle server
@@ -330,7 +330,9 @@ impl Uplink {
             Reach::Unreachable if self.load.at(now) != Load::Normal => {}
             // The network may have failed. A new connection finds its return sooner than the retransmissions of an old
             // one.
-            Reach::JustLost | Reach::Unreachable => kept.into_iter().for_each(|at| self.abandon(now, at)),
+            Reach::AcceptedEarlier | Reach::Unreachable => {
+                kept.into_iter().for_each(|at| self.abandon(now, at))
+            }
         }
     }
 

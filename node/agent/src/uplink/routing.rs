@@ -81,6 +81,13 @@ impl Uplink {
                     self.set_failed(now, at, Health::NotReady);
                 }
             }
+            // No ping has followed it, and it has waited as long as one would. A renewal that went there again would
+            // leave the lease no time for another server.
+            AttemptOutcome::Late
+                if attempt.lane == Lane::Background && self.load.at(now) == Load::Expected =>
+            {
+                self.call_silent(now, at, attempt.took);
+            }
             AttemptOutcome::Late | AttemptOutcome::Failed => {
                 let server = &mut self.servers[at];
                 server.ping.is_wanted |= !server.stream.is_open();

@@ -82,6 +82,15 @@ fn a_large_fleet_leaves_a_lost_server_without_overloading_the_others_for_long() 
 }
 
 #[test]
+fn a_large_fleet_that_expects_load_loses_no_lease_with_a_server() {
+    for fault in LOSSES {
+        run(Setup { follows_election: true, ..LARGE }, fault, 1, seconds(60), |report| {
+            report.left_after <= seconds(20) && report.handshakes <= 270
+        });
+    }
+}
+
+#[test]
 fn a_large_fleet_without_beats_leaves_a_lost_server_as_fast_as_a_small_one() {
     for wire in [Wire::Plain, Wire::Proxy] {
         let setup = Setup { hosts: 100, announced_hosts: 3_000, ..Setup::large(wire) };
@@ -104,6 +113,16 @@ fn a_large_fleet_without_copies_recovers_once_its_server_is_back() {
 }
 
 #[test]
+fn a_full_quota_at_servers_without_error_codes_costs_no_lease_when_one_is_lost() {
+    for (setup, silence) in [(SMALL, seconds(3)), (LARGE, seconds(12))] {
+        let setup = Setup { has_full_old_servers: true, ..setup };
+        for fault in [Fault::Dead, Fault::Off, Fault::Hung] {
+            run(setup, fault, 1, seconds(40), |report| report.left_after <= silence);
+        }
+    }
+}
+
+#[test]
 fn hosts_keep_their_server_through_an_election() {
     for setup in [SMALL, LARGE] {
         run(setup, Fault::NoLeader, 3, seconds(2), |report| {
@@ -117,6 +136,7 @@ fn hosts_keep_their_server_through_an_election() {
 fn slow_servers_get_few_handshakes() {
     run(LARGE, Fault::Hung, 1, seconds(3), |report| report.handshakes <= 30);
     run(LARGE, Fault::Slow(seconds(3)), 3, seconds(120), |report| report.handshakes <= 200);
+    run(LARGE, Fault::SlowResponses(seconds(2)), 3, seconds(120), |report| report.handshakes <= 100);
     run(SMALL, Fault::Slow(seconds(3)), 3, seconds(120), |report| report.handshakes <= 700);
 }
 

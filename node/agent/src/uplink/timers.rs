@@ -1,4 +1,4 @@
-//! All timers of the link, and their durations.
+//! Timers of the link, and their durations. Those of the lease's renewals are in [`urgency`](super::urgency).
 //!
 //! No timer is set or cancelled. [`Uplink::timers`] computes them from the state, so none can be forgotten.
 
@@ -36,7 +36,7 @@ pub(crate) const OUTAGE_INTERVAL: Duration = Duration::from_secs(4);
 const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval for the servers that have failed, while another one is ready.
 pub(crate) const FAILED_INTERVAL: Duration = Duration::from_secs(30);
-/// Time by which a beat may be late, before timeouts grow.
+/// Delay of a beat after which its server is silent, while timeouts have their usual length.
 pub(super) const BEAT_DELAY_MAX: Duration = Duration::from_millis(1_400);
 
 /// Time after which a request is slow.
@@ -121,7 +121,9 @@ impl Uplink {
                 let server = &mut self.servers[at];
                 server.ping.begin(now);
                 server.unused_from.get_or_insert(now);
-                let within = self.load.allowed(now, usual);
+                // While the host pauses anyway, a late answer of its server can save it the handshake with another.
+                let pause = self.pause.ends_at().filter(|_| server.has_failed());
+                let within = self.load.allowed(now, usual).max(pause.map_or(Duration::ZERO, |end| end - now));
                 self.actions.push_back(Action::Ping { server: server.id, within, lane });
             }
         }

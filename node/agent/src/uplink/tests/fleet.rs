@@ -35,6 +35,11 @@ pub(super) struct Setup {
     pub(super) wire: Wire,
     /// True if each host has a blocking query of a program, as with `--no-service-copy`.
     pub(super) forwards_watches: bool,
+    /// True if the servers are of release 0.6.0, and their quota is full. They send no error codes, so each refused
+    /// registration looks like a sign of load. Nothing else distinguishes them for an uplink.
+    pub(super) has_full_old_servers: bool,
+    /// True if the fault comes soon after an election, so that a large fleet expects load.
+    pub(super) follows_election: bool,
 }
 
 /// Way from the hosts to a server.
@@ -85,7 +90,15 @@ pub(super) struct Fleet {
 
 impl Setup {
     pub(super) const fn small(wire: Wire) -> Self {
-        Self { hosts: 30, announced_hosts: 30, lease: seconds(30), wire, forwards_watches: false }
+        Self {
+            hosts: 30,
+            announced_hosts: 30,
+            lease: seconds(30),
+            wire,
+            forwards_watches: false,
+            has_full_old_servers: false,
+            follows_election: false,
+        }
     }
 
     pub(super) const fn large(wire: Wire) -> Self {
@@ -118,6 +131,13 @@ impl Fleet {
         fleet.run_for(START_TIME + seconds(2));
         // 10,000 hosts take a quarter of the three processors, as the manual advises.
         fleet.time_per_cost = seconds(3) / 4 * setup.announced_hosts / 10_000 / USUAL_WORK / setup.hosts;
+        if setup.follows_election {
+            fleet.failed_at = fleet.now;
+            for (fault, lasts) in [(Some(Fault::NoLeader), seconds(2)), (None, seconds(20))] {
+                (0..3).for_each(|server| fleet.set_fault(server, fault));
+                fleet.run_for(lasts);
+            }
+        }
         let settling = seconds(5) + fleet.up_to(seconds(5));
         fleet.run_for(settling);
         fleet

@@ -115,7 +115,9 @@ impl Fleet {
             self.watch(host, Lane::Programs);
         }
         if host.is_multiple_of(HOSTS_PER_CALLER) {
-            self.request(host, Kind::Call, Lane::Programs, ANSWER_TIME);
+            // A registration that is refused is the agent's own request.
+            let lane = if self.setup.has_full_old_servers { Lane::Agent } else { Lane::Programs };
+            self.request(host, Kind::Call, lane, ANSWER_TIME);
         }
     }
 
@@ -393,7 +395,11 @@ impl Fleet {
                 let ended = mem::replace(&mut fleet.hosts[host].lease_ends, fleet.now + fleet.setup.lease);
                 fleet.report.lost_leases += usize::from(ended < fleet.now);
             }
-            fleet.reply(server, move |fleet| fleet.end(host, id, outcome));
+            let end = move |fleet: &mut Self| fleet.end(host, id, outcome);
+            match fleet.servers[server].fault {
+                Some(Fault::SlowResponses(delay)) => fleet.after(delay, end),
+                _ => fleet.reply(server, end),
+            }
         };
         let outcome_now = move |fleet: &Self| match fleet.servers[server].fault {
             Some(Fault::NoLeader) => Outcome::NoLeader,
@@ -406,6 +412,7 @@ impl Fleet {
                 _ if !is_in_time => return respond(fleet, Outcome::Busy),
                 (_, Outcome::NoLeader) => LEADER_WAIT,
                 (Kind::Watch, _) => WATCH_TIME,
+                (Kind::Call, _) if fleet.setup.has_full_old_servers => return respond(fleet, Outcome::Busy),
                 _ => return respond(fleet, Outcome::Success),
             };
             fleet.after(wait, move |fleet| {

@@ -19,6 +19,8 @@ pub(super) enum Fault {
     NoLeader,
     /// Everything that it sends is so late.
     Slow(Duration),
+    /// Its responses are so late, and its beats are on time.
+    SlowResponses(Duration),
     /// Its work takes so many times as long.
     Starved(u32),
 }
