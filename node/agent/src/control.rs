@@ -41,6 +41,8 @@ pub(super) enum LocalCall {
     SetToken(Option<TokenKind>),
     /// The call has another method.
     NeedsPut,
+    /// Another agent takes this one for a server.
+    Join,
     /// Only servers have this call.
     NotSupported(&'static str),
 }
@@ -54,6 +56,7 @@ pub(super) fn call(request: &Parts) -> Option<LocalCall> {
     match path {
         "/livez" => return Some(LocalCall::Alive),
         copy::STATUS_PATH if request.method == Method::GET => return Some(LocalCall::ShowCopy),
+        path::REGISTER => return Some(LocalCall::Join),
         "/v1/agent/reload" => return Some(of_put(LocalCall::Reload)),
         "/v1/agent/leave" => return Some(of_put(LocalCall::Leave)),
         _ => {}
@@ -125,6 +128,10 @@ impl Host {
                 "not supported: a host agent has the tokens default, agent and config_file_service_registration",
             ),
             LocalCall::NeedsPut => refusal(StatusCode::METHOD_NOT_ALLOWED, "this call needs PUT"),
+            LocalCall::Join => refusal(
+                StatusCode::NOT_IMPLEMENTED,
+                "--join leads to another host agent; give it a server's address",
+            ),
             LocalCall::NotSupported(call) => {
                 let text = format!("not supported by host agents: {call}. Ask a server");
                 refusal(StatusCode::NOT_IMPLEMENTED, &text)
@@ -248,6 +255,7 @@ mod tests {
     fn calls_about_the_machine_stay_here() {
         assert_eq!(local("PUT", "/v1/agent/leave"), Some(LocalCall::Leave));
         assert_eq!(local("GET", "/v1/agent/leave"), Some(LocalCall::NeedsPut));
+        assert_eq!(local("PUT", "/v1/spine/host"), Some(LocalCall::Join));
         for (method, below) in [
             ("PUT", "/v1/agent/force-leave/s1"),
             ("PUT", "/v1/agent/join/10.0.0.1"),

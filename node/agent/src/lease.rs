@@ -97,7 +97,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         let is_done = outcome == Renewal::Done;
         servers.handle(Event::RenewalEnded(match outcome {
             Renewal::Done => RenewalOutcome::Renewed,
-            Renewal::Missing | Renewal::Refused(..) => RenewalOutcome::Refused,
+            Renewal::Missing | Renewal::Refused(..) | Renewal::Full(_) => RenewalOutcome::Refused,
             Renewal::Busy(_) => RenewalOutcome::Busy,
             Renewal::Failed(_) => RenewalOutcome::Failed,
         }));
@@ -122,6 +122,10 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 }
                 waiting.because("the cluster refuses this host; the agent goes on asking", reason.clone());
                 lease.report(Presence::Refused { status, reason });
+                REFUSED_DELAY.min(duration / 3)
+            }
+            Renewal::Full(reason) => {
+                waiting.because("the agent waits, because the cluster has no room for this host", reason);
                 REFUSED_DELAY.min(duration / 3)
             }
             Renewal::Failed(reason) | Renewal::Busy(reason) => {
@@ -307,6 +311,8 @@ enum Renewal {
     Failed(String),
     /// A server has too much to do. The renewal is sent again.
     Busy(String),
+    /// The cluster's quota or memory is used up. That lasts, so the renewal is sent again seldom.
+    Full(String),
 }
 
 fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
@@ -318,9 +324,8 @@ fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
         Verdict::Accepted => Renewal::Done,
         Verdict::NotFound => Renewal::Missing,
         Verdict::Busy => Renewal::Busy(answer.text()),
-        Verdict::NoLeader | Verdict::Full | Verdict::NoCopy | Verdict::Unavailable => {
-            Renewal::Failed(answer.text())
-        }
+        Verdict::Full => Renewal::Full(answer.text()),
+        Verdict::NoLeader | Verdict::NoCopy | Verdict::Unavailable => Renewal::Failed(answer.text()),
         Verdict::CredentialEnded | Verdict::Forbidden | Verdict::Unsupported | Verdict::Invalid => {
             Renewal::Refused(answer.status, answer.text())
         }

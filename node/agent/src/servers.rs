@@ -283,7 +283,7 @@ impl Servers {
         let mut leaderless = None;
         loop {
             self.await_turn(request.lane).await;
-            let Some(server) = self.uplink.choose(|uplink, now| uplink.route(now, &tried)) else { break };
+            let Some(server) = self.uplink.route(&tried) else { break };
             let (outcome, attempt) = self.try_at(&server, request, intake).await;
             tried.push(attempt);
             match outcome {
@@ -335,9 +335,12 @@ impl Servers {
             exchange.await
         };
         let outcome = match &result {
-            Ok(Reply::Whole(answer)) if answer.has_no_leader() => AttemptOutcome::NoLeader,
-            Ok(Reply::Whole(answer)) if answer.verdict() == Verdict::Busy => AttemptOutcome::Busy,
-            Ok(_) => AttemptOutcome::Answered,
+            Ok(Reply::Whole(answer)) => match answer.verdict() {
+                Verdict::NoLeader => AttemptOutcome::NoLeader,
+                Verdict::Busy => AttemptOutcome::Busy,
+                _ => AttemptOutcome::Answered,
+            },
+            Ok(Reply::Long(_)) => AttemptOutcome::Answered,
             Err(failure) if failure.kind == FailureKind::Late => AttemptOutcome::Late,
             Err(_) => AttemptOutcome::Failed,
         };
@@ -393,7 +396,7 @@ impl Servers {
     /// long. Only a refusal of the credential is read whole.
     pub(super) async fn stream(&self, request: &ServerRequest, body: Body) -> Result<Reply, NoAnswer> {
         self.await_turn(request.lane).await;
-        let server = self.uplink.choose(|uplink, _| uplink.best());
+        let server = self.uplink.route(&[]);
         let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".into()))?;
         let write = self.copies.begin_write(request);
         let (response, _) = server.attempt(&self.uplink, request, body, &AtomicBool::new(false)).await?;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::{Args, Command, FromArgMatches};
 use flate2::read::MultiGzDecoder;
 use futures::future::try_join_all;
-use http::{HeaderMap, Request, StatusCode, Uri, header::CONTENT_ENCODING};
+use http::{HeaderMap, Request, Uri, header::CONTENT_ENCODING};
 use spine_consul::{HOST, host::ANSWERED_BY, instances::CopyRequest, offer::HostWrite};
 use spine_core::{CheckId, Endpoint, Status};
 use spine_file::limits::SAVED_FILE_BYTES_MAX;
@@ -30,7 +30,7 @@ use crate::{
     proxy::Proxy,
     read::Read,
     reports::{self, CheckResult},
-    servers::{Answer, NoAnswer, X_CONSUL_TOKEN},
+    servers::{Answer, NoAnswer, Verdict, X_CONSUL_TOKEN},
     sync,
     tokens::{Token, TokenKind},
 };
@@ -209,7 +209,7 @@ async fn answered<F: Future<Output = Result<Answer, NoAnswer>>>(
             Ok(answer) if !answer.verdict().is_transient() => {
                 return Err(format!("{}: {}", answer.status, answer.text()).into());
             }
-            Ok(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => {
+            Ok(answer) if matches!(answer.verdict(), Verdict::Busy | Verdict::Full) => {
                 failures += 1;
                 sleep(host.servers.ask(|uplink, _| uplink.retry_delay(failures))).await;
             }

@@ -22,7 +22,7 @@ pub(crate) enum Verdict {
     Accepted,
     /// The server has found no leader. Nothing was written.
     NoLeader,
-    /// The server has too much work.
+    /// The server can't take the request now, mostly for too much work.
     Busy,
     /// The cluster has no room for more. Other requests may succeed.
     Full,
@@ -129,7 +129,14 @@ impl Answer {
         Ok(self)
     }
 
+    /// Body of a refusal, for a message.
     pub(crate) fn text(&self) -> String {
+        if self.body.trim_ascii_start().starts_with(b"<") {
+            return format!(
+                "{} with a web page, which no server of Spine sends; check --join and any proxy",
+                self.status
+            );
+        }
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 }
@@ -212,6 +219,13 @@ mod tests {
         assert_eq!(verdict(429, "too many", Some("quota_exceeded")), Verdict::Full);
         assert_eq!(verdict(500, "in other words", Some("no_leader")), Verdict::NoLeader);
         assert_eq!(verdict(500, "No cluster leader", Some("outcome_unknown")), Verdict::Unavailable);
+    }
+
+    #[test]
+    fn a_web_page_is_named_and_not_repeated() {
+        let body = "\n<!DOCTYPE HTML>".into();
+        let text = Answer { status: StatusCode::NOT_FOUND, headers: HeaderMap::new(), body }.text();
+        assert!(text.starts_with("404 Not Found with a web page") && !text.contains('<'), "{text}");
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub(super) struct Server {
     pub(super) id: ServerId,
     pub(super) address: ServerAddress,
     pub(super) multiplexed: Multiplexed,
+    /// Reason why it couldn't be used at the last ping.
+    pub(super) failure: Mutex<Option<String>>,
     /// Connections of HTTP/1.1 that aren't used: those of the agent, and those of its programs.
     idle: [Mutex<Vec<SendRequest<Body>>>; 2],
     /// Ends the requests that wait for it, except in [`Lane::Background`].
@@ -89,6 +91,7 @@ impl Server {
             id,
             address,
             multiplexed: Multiplexed::new(),
+            failure: Mutex::default(),
             idle: Default::default(),
             ends_requests: Notify::new(),
             ends_background: Notify::new(),

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 
 use http::{HeaderValue, Method};
 use spine_consul::host::{FEED, ServerNews, path};
@@ -22,9 +22,8 @@ use crate::{
 /// Tasks of the driver. They end when this is dropped.
 #[derive(Default)]
 struct Tasks {
-    /// Each returns the reason why its server can't be used, if there is one.
-    pings: JoinSet<(Arc<Server>, Result<(), String>)>,
-    readers: JoinSet<()>,
+    /// Pings, and readers of streams.
+    all: JoinSet<()>,
     streams: HashMap<ServerId, AbortHandle>,
 }
 
@@ -37,23 +36,18 @@ impl Servers {
 
     async fn drive(self: &Arc<Self>) {
         let mut tasks = Tasks::default();
-        let mut reasons = HashMap::new();
         loop {
             for action in self.uplink.take_work() {
                 self.carry_out(action, &mut tasks);
             }
             tokio::select! {
                 biased;
-                Some(ended) = tasks.pings.join_next() => {
-                    match ended.map_err(JoinError::try_into_panic) {
-                        Ok((server, result)) => self.log_change(&mut reasons, &server, result),
-                        // Without a result, the server would never be pinged again.
-                        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-                        // The runtime is shutting down.
-                        Err(Err(_)) => return,
+                Some(ended) = tasks.all.join_next() => {
+                    // Without the result of a ping, its server would never be pinged again.
+                    if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
+                        std::panic::resume_unwind(panic);
                     }
                 }
-                Some(_) = tasks.readers.join_next() => {}
                 () = self.uplink.has_work.notified() => {}
                 () = sleep_until(self.uplink.ask(|uplink, _| uplink.next_timeout())) => {
                     self.uplink.handle(Event::Timeout);
@@ -66,13 +60,12 @@ impl Servers {
         match action {
             Action::Ping { server, within, lane } if let Some(server) = self.uplink.server(server) => {
                 let servers = self.clone();
-                tasks.pings.spawn(async move {
-                    let result = servers.ping(&server, within, lane).await;
-                    (server, result)
-                });
+                tasks
+                    .all
+                    .spawn(async move { log_change(&server, servers.ping(&server, within, lane).await) });
             }
             Action::OpenStream(id) if let Some(server) = self.uplink.server(id) => {
-                tasks.streams.insert(id, tasks.readers.spawn(self.clone().read_beats(server)));
+                tasks.streams.insert(id, tasks.all.spawn(self.clone().read_beats(server)));
             }
             Action::CloseStream(id) if let Some(reader) = tasks.streams.remove(&id) => reader.abort(),
             Action::ReportOutage(Load::Normal) => self.copies.table().give_up(Instant::now()),
@@ -115,26 +108,6 @@ impl Servers {
         }
     }
 
-    /// Logs the result of a ping if it differs from the last one. `reasons` has the last failure of each server.
-    fn log_change(
-        &self,
-        reasons: &mut HashMap<ServerId, String>,
-        server: &Server,
-        result: Result<(), String>,
-    ) {
-        match result {
-            Ok(()) if reasons.remove(&server.id).is_some() => {
-                tracing::info!(server = server.address.to_string(), "a server answers again");
-            }
-            Err(reason) if reasons.get(&server.id) != Some(&reason) => {
-                tracing::warn!(reason, "a server can't be used");
-                reasons.insert(server.id, reason);
-            }
-            Ok(()) | Err(_) => {}
-        }
-        reasons.retain(|id, _| self.uplink.server(*id).is_some());
-    }
-
     /// Uses the newest list of a server that has answered or sent a beat. An unchanged one counts too: another server
     /// may have named outdated members meanwhile.
     pub(super) fn take_news(&self, news: Option<&ServerNews>) {
@@ -164,5 +137,18 @@ impl Servers {
                 tracing::warn!(file = %self.file.display(), %error, "can't keep the list of servers");
             }
         }
+    }
+}
+
+/// Logs the result of a ping if it differs from the last one.
+fn log_change(server: &Server, result: Result<(), String>) {
+    let failure = result.err();
+    if mem::replace(&mut *server.failure.lock(), failure.clone()) == failure {
+        return;
+    }
+    if let Some(reason) = failure {
+        tracing::warn!(reason, "a server can't be used");
+    } else {
+        tracing::info!(server = server.address.to_string(), "a server answers again");
     }
 }

@@ -32,11 +32,11 @@ use crate::{
 pub(crate) const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// Result of a dial. `None` if the server has declined.
-type Dialled = Result<Option<SendRequest<Body>>, FailureCause>;
+type DialResult = Result<Option<SendRequest<Body>>, FailureCause>;
 
 /// Multiplexed connection to one server. The uplink decides when it is opened and closed.
 pub(super) struct Multiplexed {
-    newest: Mutex<Option<Shared<BoxFuture<'static, Dialled>>>>,
+    newest: Mutex<Option<Shared<BoxFuture<'static, DialResult>>>>,
     /// Permits for the requests of programs.
     programs: Arc<Semaphore>,
 }
@@ -78,7 +78,7 @@ impl Multiplexed {
     }
 
     /// Returns the connection, or `None` if the request must use HTTP/1.1.
-    pub(super) async fn open(&self, uplink: &Arc<SharedUplink>, server: &Server, lane: Lane) -> Dialled {
+    pub(super) async fn open(&self, uplink: &Arc<SharedUplink>, server: &Server, lane: Lane) -> DialResult {
         let address = &server.address;
         if !address.tls {
             return Ok(None);
@@ -133,7 +133,7 @@ impl Reporter {
     }
 }
 
-async fn connect(dialer: &Dialer, address: &ServerAddress, reporter: Arc<Reporter>) -> Dialled {
+async fn connect(dialer: &Dialer, address: &ServerAddress, reporter: Arc<Reporter>) -> DialResult {
     let stream = dialer.reach(address, reporter.dial.connect_time).await?;
     reporter.report(DialOutcome::Accepted);
     let Some(stream) = dialer.negotiate(address, stream, reporter.dial.handshake_time).await? else {

@@ -9,12 +9,13 @@ use tokio::{
 };
 
 use super::{Dialer, Server, ServerAddress};
-use crate::uplink::{Action, Event, ServerEvent, ServerId, Status, Uplink};
+use crate::uplink::{Action, Attempt, Event, ServerEvent, ServerId, Status, Uplink};
 
 /// Uplink that all tasks of an agent share.
 ///
 /// Actions on connections are taken under the lock, so the next request finds what the machine has decided.
-/// Actions that need a task go to the [driver](super::driver).
+/// The others go to the [driver](super::driver): they need a task, or the lock of the copy. That one is taken before
+/// this one.
 pub(super) struct SharedUplink {
     pub(super) dialer: Dialer,
     pub(super) status: watch::Sender<Status>,
@@ -90,13 +91,10 @@ impl SharedUplink {
         self.state.lock().server(id).cloned()
     }
 
-    /// Server that the machine chooses.
-    pub(super) fn choose(
-        &self,
-        choice: impl FnOnce(&Uplink, Instant) -> Option<ServerId>,
-    ) -> Option<Arc<Server>> {
+    /// Server for the next attempt of a request. See [`Uplink::route`].
+    pub(super) fn route(&self, tried: &[Attempt]) -> Option<Arc<Server>> {
         let state = self.state.lock();
-        state.server(choice(&state.uplink, Instant::now())?).cloned()
+        state.server(state.uplink.route(Instant::now(), tried)?).cloned()
     }
 
     /// All servers, the best one first.
