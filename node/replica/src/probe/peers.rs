@@ -27,6 +27,11 @@ use crate::{
 /// Time allowed for the request and its response on the network, in addition to the time limit of the probe.
 const TRAVEL_TIME: Duration = Duration::from_secs(1);
 
+/// Most probes that a server runs for others at once. Its own have the larger share of the open files.
+pub(super) fn runs_for_peers(prober: &dyn Prober) -> usize {
+    prober.runs_max().div_ceil(4).min(PEER_PROBE_RUNS_MAX)
+}
+
 /// Service on the port for peers that answers other servers' requests.
 pub type ProbeService = ProbesServer<PeerAnswers>;
 
@@ -59,8 +64,7 @@ impl PeerProbes {
             identity: self.identity,
             gate: self.gate.clone(),
             registry,
-            // The server's own probes have the larger share of the open files.
-            runs: Arc::new(Semaphore::new(prober.runs_max().div_ceil(4).min(PEER_PROBE_RUNS_MAX))),
+            runs: Arc::new(Semaphore::new(runs_for_peers(&*prober))),
             prober,
             runtime: Handle::current(),
         };
@@ -98,7 +102,7 @@ pub struct PeerAnswers {
     registry: Arc<dyn Registry>,
     prober: Arc<dyn Prober>,
     runtime: Handle,
-    /// Permits for [`PEER_PROBE_RUNS_MAX`] simultaneous runs.
+    /// Permits for [`runs_for_peers`] simultaneous runs.
     runs: Arc<Semaphore>,
 }
 
@@ -135,8 +139,9 @@ impl Probes for PeerAnswers {
             ));
         };
         let Ok(permit) = self.runs.clone().try_acquire_owned() else {
+            let limit = runs_for_peers(&*self.prober);
             return Err(Status::resource_exhausted(format!(
-                "at most {PEER_PROBE_RUNS_MAX} probes at once for other servers"
+                "at most {limit} probes at once for other servers"
             )));
         };
         let (prober, me) = (self.prober.clone(), self.registry.status().name);

@@ -36,6 +36,7 @@ use super::{
     follow::{CatalogUpdate, follow},
     held,
     opinion::{self, Opinion},
+    peers::runs_for_peers,
     queue::{DueAction, Queue, QueueEntry},
     run_check,
 };
@@ -83,6 +84,8 @@ impl Probes {
             me: registry.status().name,
             registry: registry.clone(),
             runs_max: prober.runs_max().min(PROBE_RUNS_MAX),
+            // The other servers probably have the same limit of open files. If all refuse, a failure counts unconfirmed.
+            questions_max: runs_for_peers(&*prober).min(PROBE_QUESTIONS_MAX),
             prober: prober.clone(),
             others,
             rng,
@@ -117,6 +120,7 @@ struct Scheduler {
     registry: Arc<dyn Registry>,
     prober: Arc<dyn Prober>,
     runs_max: usize,
+    questions_max: usize,
     others: Arc<dyn RemoteProber>,
     rng: Arc<dyn Rng>,
     metrics: Arc<dyn ProbeMetrics>,
@@ -329,7 +333,7 @@ impl Scheduler {
     /// Asks other servers about failed runs, up to the limit of requests.
     fn ask_others(&mut self) {
         let state = self.registry.hub().newest();
-        while self.questions.len() < PROBE_QUESTIONS_MAX
+        while self.questions.len() < self.questions_max
             && let Some(finished) = self.to_ask.pop_front()
         {
             if let Some(probe) =

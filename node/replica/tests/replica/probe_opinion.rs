@@ -198,11 +198,18 @@ async fn a_check_that_stays_critical_is_asked_about_now_and_then() {
 
 #[tokio::test(start_paused = true)]
 async fn questions_wait_for_room() {
+    assert_eq!(most_questions(None).await, PROBE_QUESTIONS_MAX);
+    // With few open files, the other servers would refuse more.
+    assert_eq!(most_questions(Some(1_600)).await, 400);
+}
+
+/// Most questions that a server asks at once when all its checks fail.
+async fn most_questions(runs_max: Option<usize>) -> usize {
     let local = local().await;
     member_up(&local, "n2", 2).await;
     let ids: Vec<_> = (0..3_000).map(|n| format!("c{n}")).collect();
     register(&local, ids.clone(), Thresholds::default()).await;
-    let prober = Arc::new(ScriptedProber::default());
+    let prober = Arc::new(ScriptedProber { runs_max, ..ScriptedProber::default() });
     let others = Arc::new(ScriptedServers { takes: Duration::from_secs(9), ..ScriptedServers::default() });
     others.find("n2", Status::Passing);
     let state = local.hub().newest();
@@ -216,7 +223,7 @@ async fn questions_wait_for_room() {
         mine.iter().all(|id| check(&local, id).status == Status::Passing)
     })
     .await;
-    assert_eq!(others.asking_most.load(Ordering::SeqCst), PROBE_QUESTIONS_MAX);
+    others.asking_most.load(Ordering::SeqCst)
 }
 
 /// Time limit for a condition. Each usually takes a few seconds.

@@ -38,6 +38,8 @@ pub struct ScriptedProber {
     pub running_most: AtomicUsize,
     /// True if each output differs from the one before.
     pub counting: bool,
+    /// Share of the open files, if that is a limit.
+    pub runs_max: Option<usize>,
 }
 
 impl ScriptedProber {
@@ -52,6 +54,10 @@ impl ScriptedProber {
 
 #[async_trait]
 impl Prober for ScriptedProber {
+    fn runs_max(&self) -> usize {
+        self.runs_max.unwrap_or(usize::MAX)
+    }
+
     async fn run(&self, kind: &CheckKind, _: &ProbeOptions) -> ProbeResult {
         let CheckKind::Tcp(probe) = kind else { panic!("the tests register TCP checks") };
         let now = self.running.fetch_add(1, Ordering::SeqCst) + 1;
