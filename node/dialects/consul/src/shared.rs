@@ -8,9 +8,9 @@
 //! A list that is too long to be kept isn't shared: each request encodes it while its client reads.
 //!
 //! A long response is created on a separate thread, so that short requests, and above all writes, don't wait
-//! for it. The number of such threads is limited, so that at least half of the processors remain free. Clients
-//! take turns at them. Each client that waits for a shared response asks for a turn, and the first to get one
-//! makes it: a watcher doesn't wait for the backlog of a flooder that has asked for the same.
+//! for it. There are few such threads, and clients take turns at them. Each client that waits for a shared
+//! response asks for a turn, and the first to get one makes it: a watcher doesn't wait for the backlog of a
+//! flooder that has asked for the same.
 
 use std::{
     borrow::Cow,
@@ -400,7 +400,10 @@ impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> O
         let queue = filter.and_then(|filter| workers.filters.queue(filter, is_large));
         let asker = shared.asker(&client);
         let _asking = asker.lock().await;
-        let queue = queue.or(is_large.then(|| workers.queue(Effort::Brief)));
+        // Lists of services must not wait behind a tree of keys, whose size its client chooses.
+        let is_tree = self.call.params.has("recurse") || self.call.params.has("keys");
+        let effort = if is_tree { Effort::Costly } else { Effort::Brief };
+        let queue = queue.or(is_large.then(|| workers.queue(effort)));
         let (turn, _claim) = shared.claim(queue, &client, self.was_woken).await?;
         if let Some(reply) = shared.reply.get() {
             return Ok(reply.clone());
