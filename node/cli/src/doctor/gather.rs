@@ -104,9 +104,6 @@ async fn gather_through(
 fn explain(error: Error) -> Failure {
     if Obstacle::from(error.clone()).reports_no_quorum() {
         Failure::Other(format!("{error}; name another server with --addr. Without a quorum {RESTORE_QUORUM}"))
-    } else if error.to_string().contains("spine move") {
-        // The server has said what to do.
-        Failure::Other(error.to_string())
     } else if is_not_serving(&error) {
         // The usual remedy would be to run this command.
         Failure::Other(format!("{error}; wait until it serves, or name another server with --addr"))

@@ -28,69 +28,54 @@ const PARTS_AHEAD: usize = 4;
 
 type Parts = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
 
-/// gRPC service `spine.v1.Admin`.
-#[derive(Clone)]
-pub(super) struct Administration {
-    api: Api,
-}
-
-impl Administration {
-    pub(super) fn new(api: Api) -> Self {
-        Self { api }
-    }
-
+impl Api {
     /// Server process that contains the registry.
     fn host(&self) -> Result<&dyn Host, Error> {
         let none = || Error::Unsupported("this registry is embedded in another program".into());
-        self.api.settings.host.as_deref().ok_or_else(none)
+        self.settings.host.as_deref().ok_or_else(none)
     }
 
     /// Checks that the sender may read data of the server itself.
     fn check_operator<T>(&self, request: Request<T>) -> Result<(), Error> {
-        let (cx, _) = self.api.open(request);
-        let view = self.api.registry.newest_view(&cx);
+        let (cx, _) = self.open(request);
+        let view = self.registry.newest_view(&cx);
         view.require(Need::unnamed(Access::Read, Resource::Operator))
     }
 
-    async fn begin(&self, cx: &Context) -> Result<(SnapshotSender, v1::SnapshotStart), Error> {
-        let view = self.api.registry.consistent_view(cx).await?;
+    async fn begin_snapshot(&self, cx: &Context) -> Result<(SnapshotSender, v1::SnapshotStart), Error> {
+        let view = self.registry.consistent_view(cx).await?;
         let state = view.ask(&WholeState)?.value;
-        let permit = self.api.workers().begin_snapshot()?;
+        let permit = self.workers().begin_snapshot()?;
         let header = state.header();
-        let node = self.api.registry.status();
+        let node = self.registry.status();
         let start = v1::SnapshotStart {
             state: header.encode().into(),
             cluster_id: node.cluster_id.to_string(),
             server: node.name.to_string(),
-            version: self.api.settings.version.to_string(),
+            version: self.settings.version.to_string(),
             index: header.index.0,
             revision: header.revision.0,
             time_ms: header.time.0,
             state_bytes: state.bytes(),
         };
-        let held = view.hold(self.api.registry.memory());
-        let sender = SnapshotSender {
-            state,
-            held,
-            registry: self.api.registry.clone(),
-            cx: cx.clone(),
-            _permit: permit,
-        };
+        let held = view.hold(self.registry.memory());
+        let sender =
+            SnapshotSender { state, held, registry: self.registry.clone(), cx: cx.clone(), _permit: permit };
         Ok((sender, start))
     }
 }
 
 #[tonic::async_trait]
-impl Admin for Administration {
+impl Admin for Api {
     type SaveSnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::SaveSnapshotResponse, Status>> + Send>>;
 
     async fn save_snapshot(
         &self,
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
-        let (mut cx, request) = self.api.open(request);
+        let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let (sender, start) = self.begin(&cx).await?;
+        let (sender, start) = self.begin_snapshot(&cx).await?;
         let (parts, sent) = mpsc::channel(PARTS_AHEAD);
         // The task ends with the snapshot, with the connection, or after a timeout. Nothing waits for it.
         tokio::spawn(sender.run(start, parts));
@@ -106,8 +91,8 @@ impl Admin for Administration {
     }
 
     async fn debug(&self, request: Request<v1::DebugRequest>) -> Result<Response<v1::DebugResponse>, Status> {
-        let (cx, _) = self.api.open(request);
-        let view = self.api.registry.newest_view(&cx);
+        let (cx, _) = self.open(request);
+        let view = self.registry.newest_view(&cx);
         let need = Need::unnamed(Access::Read, Resource::Operator);
         // The log names tokens and secrets, which the mode `writes` protects.
         let shows_log = view.allows_protected(&need);
@@ -124,8 +109,8 @@ impl Admin for Administration {
         &self,
         request: Request<v1::UpgradeStatusRequest>,
     ) -> Result<Response<v1::UpgradeStatusResponse>, Status> {
-        let (cx, _) = self.api.open(request);
-        let status = upgrade(&self.api, &cx, AdminCommand::UpgradeStatus).await?;
+        let (cx, _) = self.open(request);
+        let status = upgrade(self, &cx, AdminCommand::UpgradeStatus).await?;
         Ok(Response::new(v1::UpgradeStatusResponse {
             rules: status.rules,
             next_rules: status.next_rules,
@@ -138,8 +123,8 @@ impl Admin for Administration {
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<v1::FinalizeUpgradeResponse>, Status> {
-        let (cx, _) = self.api.open(request);
-        let status = upgrade(&self.api, &cx, AdminCommand::FinalizeUpgrade).await?;
+        let (cx, _) = self.open(request);
+        let status = upgrade(self, &cx, AdminCommand::FinalizeUpgrade).await?;
         Ok(Response::new(v1::FinalizeUpgradeResponse { rules: status.rules }))
     }
 }

@@ -184,7 +184,6 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         draw: Arc::default(),
         leaves: Arc::default(),
     };
-    let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
         ($server:path) => {
             <$server>::new(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
@@ -212,7 +211,7 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         .add_service(bounded!(v1::mirror_server::MirrorServer<Api>))
         .add_service(bounded!(v1::objects_server::ObjectsServer<Api>))
         .add_service(bounded!(v1::overview_server::OverviewServer<Api>))
-        .add_service(administration.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
+        .add_service(bounded!(v1::admin_server::AdminServer<Api>))
         .add_service(
             readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
         );
