@@ -1,11 +1,11 @@
 //! Accepts the connections of the host's programs.
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, sync::Arc};
 
 use http::{HeaderValue, Request, header};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use spine_net::{Accepted, Listener, Net, Stream};
+use spine_net::{Accepted, Listener, Net, Stream, next_connection};
 use spine_registry::fair::Client;
 use spine_replica::limits::HEAD_BYTES_MAX;
 use spine_server::{
@@ -18,13 +18,10 @@ use spine_server::{
         unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
     },
 };
-use tokio::{task::JoinSet, time::sleep};
+use tokio::task::JoinSet;
 
 use super::{proxy::Proxy, upload::ShortReads};
 use crate::limits::AGENT_UNSENT_BYTES_MAX;
-
-/// Pause after a failed accept. The usual cause is a lack of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Binds an address. A name may have several, of which IPv4 is preferred, because every client tries it.
 pub(super) async fn bind(net: &dyn Net, at: &HostPort) -> io::Result<Arc<dyn Listener>> {
@@ -42,16 +39,12 @@ pub(super) async fn accept(
     loop {
         tokio::select! {
             Some(_) = open.join_next() => {}
-            accepted = listener.accept_socket() => match accepted {
+            accepted = next_connection("agent", || listener.accept_socket()) => {
                 // The programs of a host share its address.
-                Ok(accepted) => if let Ok(permit) = gate.open(&Client::Local, accepted.descriptor) {
+                if let Ok(permit) = gate.open(&Client::Local, accepted.descriptor) {
                     return (accepted, permit.into());
-                },
-                Err(error) => {
-                    tracing::warn!(%error, "can't accept a connection");
-                    sleep(ACCEPT_RETRY_DELAY).await;
                 }
-            },
+            }
         }
     }
 }

@@ -427,7 +427,7 @@ impl Proxy {
             within: ANSWER_TIME,
             lane: Lane::Programs,
             is_repeatable: parts.method.is_safe()
-                || classify(&parts.method, parts.uri.path()).class.is_renewal(),
+                || classify(&parts.method, parts.uri.path()).class.is_session_renewal(),
             // A server builds the response to `HEAD` too, and the agent never learns its size.
             suspect_for: if parts.method.is_safe() { Duration::MAX } else { Duration::ZERO },
         }

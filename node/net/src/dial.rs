@@ -7,7 +7,7 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::time::sleep;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::{Denied, Guard, Net, Stream, explain_tls, host_and_port};
+use crate::{Denied, Guard, Net, OpenFiles, Stream, explain_tls, host_and_port};
 
 /// Time after which a name's next address is tried as well, as RFC 8305 advises. A dead machine sends no refusal.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
@@ -77,7 +77,10 @@ pub async fn dial(
     let mut attempts = Vec::new();
     loop {
         if let Some(address) = untried.pop_front() {
-            attempts.drain(..attempts.len().saturating_sub(ATTEMPTS_MAX - 1));
+            // The shares of the open files allow one socket for each probe.
+            let kept =
+                if attempts.is_empty() || OpenFiles::of_process().are_short() { 0 } else { ATTEMPTS_MAX - 1 };
+            attempts.drain(..attempts.len().saturating_sub(kept));
             attempts.push((address, net.connect(address)));
         }
         if attempts.is_empty() {
@@ -121,7 +124,7 @@ pub async fn handshake(
     TlsConnector::from(config).connect(name, stream).await
 }
 
-/// Does the same for a caller that needs only the stream.
+/// Makes the TLS handshake for a caller that needs only the stream.
 ///
 /// # Errors
 /// [`DialError::Tls`].

@@ -3,7 +3,7 @@
 //! ```text
 //!  name ──► dial ──► handshake ──► stream
 //!            │           │
-//!          Guard      ClientTls: whom this purpose trusts, and which certificate it shows
+//!          Guard      ClientTls: the trusted CAs and the client certificate of one purpose
 //! ```
 //!
 //! Checks, peers, agents, joining, links and logins all connect in this way. Nothing here has a timeout, follows a
@@ -23,6 +23,6 @@ pub use self::{
     dial::{DialError, dial, dial_address, handshake, secure},
     guard::{Denied, Guard},
     open_files::{Descriptor, OpenFiles},
-    socket::{Accepted, Listener, Net, OsNet, Stream, host_and_port},
+    socket::{Accepted, Listener, Net, OsNet, Stream, host_and_port, next_connection},
     tls::{Authorities, ClientTls, UnusablePem, certified_key, explain_tls},
 };

@@ -71,9 +71,17 @@ impl OpenFiles {
         self.check_leaves(descriptor, self.kept() / 8)
     }
 
-    /// Does the same for a socket that a client's request opens, such as one to a recursor. It leaves some to the peers.
-    pub fn check_socket_for_client(self, descriptor: Descriptor) -> io::Result<()> {
-        self.check_leaves(descriptor, self.kept() / 4)
+    /// Checks that a client's request may open a socket, such as one to a recursor. That must leave some to the peers.
+    ///
+    /// # Errors
+    /// Too few are left.
+    pub fn check_room_for_client(self) -> io::Result<()> {
+        self.check_leaves(Descriptor::lowest_free(), self.kept() / 4)
+    }
+
+    /// True if the next socket would be one of those that are kept from clients.
+    pub(crate) fn are_short(self) -> bool {
+        Descriptor::lowest_free().0 >= self.for_clients()
     }
 
     fn check_leaves(self, Descriptor(number): Descriptor, left: usize) -> io::Result<()> {
@@ -97,9 +105,9 @@ impl Descriptor {
         Self(usize::try_from(file.as_raw_fd()).expect("an open file has no negative number"))
     }
 
-    /// Number that the next file would get. `None` if there is none.
-    pub fn lowest_free() -> Option<Self> {
-        UnixDatagram::unbound().ok().map(|socket| Self::of(&socket))
+    /// Number that the next file would get. It exceeds every limit if there is none.
+    pub fn lowest_free() -> Self {
+        UnixDatagram::unbound().map_or(Self(usize::MAX), |socket| Self::of(&socket))
     }
 }
 
@@ -114,7 +122,7 @@ mod tests {
             let taken =
                 files.for_clients() + files.for_renewals() + files.for_probes() + files.for_probes() / 4;
             assert!(files.check_socket(Descriptor(taken + 3)).is_ok(), "{limit}");
-            assert!(files.check_socket_for_client(Descriptor(taken + 3)).is_err(), "{limit}");
+            assert!(files.check_leaves(Descriptor(taken + 3), files.kept() / 4).is_err(), "{limit}");
             assert!(files.check_socket(Descriptor(limit - 4)).is_err(), "{limit}");
         }
         let for_clients = [1_024, 4_096, 1 << 20].map(|limit| OpenFiles::with_limit(limit).for_clients());

@@ -1,6 +1,6 @@
 //! Network: listeners and connections. Their streams are trait objects, so that a simulator can pass its own.
 
-use std::{fmt::Debug, io, net::SocketAddr, os::fd::AsFd, sync::Arc};
+use std::{fmt::Debug, io, net::SocketAddr, os::fd::AsFd, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ pub trait Listener: Send + Sync + Debug {
     /// Accepts the next connection. Returns it with the client's address.
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)>;
 
-    /// Does the same, and also returns the socket's number, if it has one.
+    /// Accepts the next connection, and also returns its socket's number, if it has one.
     #[doc(hidden)]
     async fn accept_socket(&self) -> io::Result<Accepted> {
         let (stream, peer) = self.accept().await?;
@@ -87,6 +87,20 @@ impl Net for OsNet {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
         Ok(tokio::net::lookup_host((host, port)).await?.collect())
+    }
+}
+
+/// Pause after a failed accept. The usual cause is a lack of open files.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Repeats `accept` until it succeeds. `port` names the listener in the log.
+pub async fn next_connection<T, F: Future<Output = io::Result<T>>>(port: &str, accept: impl Fn() -> F) -> T {
+    loop {
+        match accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => tracing::warn!(port, %error, "can't accept a connection"),
+        }
+        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
     }
 }
 

@@ -61,7 +61,7 @@ impl ClientTls {
         Self { identity: Some(identity), ..self }
     }
 
-    /// Does the same with the certificates and the key in a text.
+    /// Shows the client certificate in a text, which also has its key.
     pub fn showing_pem(self, pem: &[u8]) -> Result<Self, UnusablePem> {
         let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| UnusablePem::Malformed)?;
         let identity = certified_key(certificates(pem)?, key)?;

@@ -5,8 +5,8 @@
 //! Clock, network, files, random numbers and storage engine come in through [`world`], so that a simulation
 //! can replace them and run the same code.
 //!
-//! The crate depends on `spine-registry`, `spine-storage`, `spine-core` and `spine-proto`. It knows no API
-//! for clients, and no other crate knows openraft.
+//! The crate depends on `spine-registry`, `spine-storage`, `spine-core`, `spine-net` and `spine-proto`. It
+//! knows no API for clients, and no other crate knows openraft.
 //!
 //! # Source files
 //!

@@ -233,7 +233,7 @@ impl PemFile {
         Ok(Arc::new(roots))
     }
 
-    /// The same for an outgoing connection, whose server may show one of these certificates itself.
+    /// CAs in the file for an outgoing connection, whose server may show one of these certificates itself.
     #[doc(hidden)]
     pub fn trusted(&self) -> Result<Authorities, TlsError> {
         self.authorities()?;

@@ -60,7 +60,7 @@ pub const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Time for a connection beyond a limit to send its first request.
 pub const RESERVE_SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The same while further connections of its client need its place.
+/// Time for a connection's first request, while further connections of its client need its place in a reserve.
 pub(crate) const RESERVE_GRACE: Duration = Duration::from_millis(100);
 /// Blocking queries of a host agent that an address may have in progress besides its limits for requests. An
 /// agent has two and a stream, and for a moment those that it has given up.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use spine_net::{Descriptor, Net, OpenFiles};
+use spine_net::{Net, OpenFiles};
 use spine_server::config::HostPort;
 use tokio::{
     net::UdpSocket,
@@ -80,6 +80,7 @@ impl Forwarders {
         let server = &self.servers[at];
         let addresses = self.net.resolve(&server.host, server.port).await?;
         let address = *addresses.first().ok_or(io::ErrorKind::NotFound)?;
+        OpenFiles::of_process().check_room_for_client()?;
         match transport {
             Transport::Udp => ask_over_udp(address, question).await,
             Transport::Tcp => {
@@ -100,7 +101,6 @@ async fn ask_over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
     };
     let socket = UdpSocket::bind(any).await?;
-    OpenFiles::of_process().check_socket_for_client(Descriptor::of(&socket))?;
     socket.connect(server).await?;
     socket.send(question).await?;
     let mut response = vec![0; MESSAGE_BYTES_MAX];

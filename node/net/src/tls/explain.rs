@@ -2,7 +2,7 @@
 
 use std::{error::Error as StdError, io, iter};
 
-use rustls::{AlertDescription, CertificateError as Problem, Error};
+use rustls::{AlertDescription, CertificateError as Problem, Error, InvalidMessage};
 
 /// Explains the error of an outgoing connection, if one of its causes is such a handshake.
 pub fn explain_tls(error: &(dyn StdError + 'static)) -> Option<&'static str> {
@@ -26,6 +26,14 @@ fn sentence(error: &Error) -> Option<&'static str> {
                  P-521 key",
             );
         }
+        Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
+            return Some("the port serves another protocol, such as gRPC instead of HTTPS; check the port");
+        }
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            return Some(
+                "the server doesn't answer with TLS; check the port, and whether it needs plain text",
+            );
+        }
         _ => return None,
     };
     // rustls passes some errors of its verifier on without a variant of its own.
@@ -37,7 +45,8 @@ fn sentence(error: &Error) -> Option<&'static str> {
              SHA-256, by a CA with RSA, P-256, P-384 or Ed25519"
         }
         _ if is_named("CaUsedAsEndEntity") => {
-            "the server's certificate is that of a CA (CA:TRUE), and isn't trusted; give this very certificate as the CA"
+            "the server's certificate is that of a CA (CA:TRUE), and isn't trusted; give this very certificate as the \
+             CA (for a check: with SSL_CERT_FILE where it runs, or else set TLSSkipVerify)"
         }
         _ if is_named("UnsupportedCertVersion") => {
             "the server's certificate is of X.509 version 1, which has no names; issue it with a subjectAltName"

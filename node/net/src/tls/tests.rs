@@ -120,3 +120,9 @@ fn a_client_may_show_version_1_but_only_with_its_own_key() {
     let mismatch = certified_key(vec![old.certificate], other.key).unwrap_err();
     assert_eq!(mismatch, InconsistentKeys::KeyMismatch.into());
 }
+
+#[test]
+fn a_damaged_ca_is_refused_when_it_is_read() {
+    let damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    assert!(matches!(Authorities::none().with_pem(damaged), Err(UnusablePem::Malformed)));
+}

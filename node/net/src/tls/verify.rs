@@ -54,9 +54,11 @@ impl Authorities {
         self
     }
 
-    /// Adds the CAs in a text.
+    /// Adds the CAs in a text, of which at least one must be usable.
     pub fn with_pem(self, pem: &[u8]) -> Result<Self, UnusablePem> {
-        Ok(self.with(certificates(pem)?))
+        let before = self.roots.len();
+        let all = self.with(certificates(pem)?);
+        if all.roots.len() > before { Ok(all) } else { Err(UnusablePem::Malformed) }
     }
 
     /// True if no server can be trusted.

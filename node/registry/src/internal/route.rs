@@ -1,5 +1,5 @@
 //! Properties that the routes of all dialects declare in their tables. Ports and agents ask a dialect for them, and
-//! read no path themselves.
+//! keep no lists of its paths.
 
 /// Treatment of a request by the limits for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,8 +13,8 @@ pub enum Priority {
     Vital,
     /// Never refused, and may keep its connection in a reserve: a call of an agent for its own host.
     HostCall,
-    /// The same for an agent's blocking queries and streams. Anybody may open them, so only a few of each address are
-    /// exempt from the rate limit.
+    /// Blocking query or stream of an agent, treated like its calls. Anybody may open one, so only a few of each address
+    /// are exempt from the rate limit.
     HostQuery,
 }
 

@@ -32,8 +32,6 @@ use crate::{
 /// partition reconnects, and its old connections would otherwise stay for ever.
 const PING_EVERY: Duration = Duration::from_secs(5);
 const PING_ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Pause after a failed accept, which mostly means that no file descriptors are left.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 /// Time for which a peer that doesn't speak TLS is told to do so. Then its connection is closed.
 const REFUSE_FOR: Duration = Duration::from_secs(1);
 /// Metadata key of the refusal. Its existence says that the port accepts only TLS.
@@ -83,21 +81,14 @@ impl Port {
 async fn run(listener: Arc<dyn Listener>, peers: PeerServer) {
     let mut connections = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
+        let (stream, from) = tokio::select! {
             biased;
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = spine_net::next_connection("peers", || listener.accept()) => accepted,
         };
-        match accepted {
-            // Closed at once, so that the peer notices. There is room again when another connection ends.
-            Ok(_) if connections.len() >= PEER_CONNECTIONS_MAX => {}
-            Ok((stream, from)) => {
-                connections.spawn(peers.clone().connection(stream, from));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "can't accept a connection from a peer");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
-            }
+        // Otherwise it is closed at once, so that the peer notices. There is room again when another connection ends.
+        if connections.len() < PEER_CONNECTIONS_MAX {
+            connections.spawn(peers.clone().connection(stream, from));
         }
     }
 }

@@ -135,7 +135,8 @@ impl LoginClient {
 }
 
 async fn connect(net: &dyn Net, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
-    connector::dial(net, without_brackets(host), port, None).await.map_err(|error| match error {
+    spine_net::OpenFiles::of_process().check_room_for_client().map_err(|error| error.to_string())?;
+    spine_net::dial(net, without_brackets(host), port, None).await.map_err(|error| match error {
         DialError::Unresolved(_, error) => format!("can't resolve {host}: {error}"),
         DialError::NoAddress(_) => format!("{host} has no address"),
         DialError::Denied(_) | DialError::Connect(..) | DialError::Tls(_) => error.to_string(),

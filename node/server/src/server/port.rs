@@ -1,6 +1,6 @@
 //! Accepts the connections of a port and passes their requests to a router, within limits.
 
-use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, pin::pin, sync::Arc};
 
 use axum::{body::Body, extract::ConnectInfo, response::Response};
 use futures::{
@@ -50,9 +50,6 @@ use crate::{
     },
     telemetry::metrics::Metrics,
 };
-
-/// Pause after a failed accept. The usual cause is a lack of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +142,7 @@ impl BoundPort {
                 biased;
                 () = stopped(&mut stop) => break,
                 Some(_) = connections.join_next() => continue,
-                accepted = self.accept() => accepted,
+                accepted = spine_net::next_connection(self.name, || self.listener.accept()) => accepted,
             };
             let permit = match self.gate.open(&accepted.peer.client(), accepted.descriptor) {
                 Ok(permit) => Arc::new(permit),
@@ -184,16 +181,6 @@ impl BoundPort {
         // No connection is accepted any more. Each open one closes once its requests are answered.
         drop(self.listener);
         graceful.shutdown().await;
-    }
-
-    async fn accept(&self) -> AcceptedConnection {
-        loop {
-            match self.listener.accept().await {
-                Ok(accepted) => return accepted,
-                Err(error) => tracing::warn!(port = self.name, %error, "can't accept a connection"),
-            }
-            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-        }
     }
 
     fn server(&self) -> HttpServers {

@@ -178,7 +178,7 @@ pub(super) fn open_files(facts: &ClusterFacts) -> Vec<Finding> {
             continue;
         };
         greatest = greatest.max(files.open);
-        // Clients are refused from three quarters of the limit on.
+        // This warns before clients are refused, which begins at five eighths of a small limit.
         if files.limit < FILES_MIN || files.open > files.limit / 5 * 3 {
             let measured = format!("{} of {}", files.open, files.limit);
             let remedy = "raise the hard limit (LimitNOFILE=, ulimit -Hn): each connection is an open file";

@@ -20,8 +20,8 @@ pub struct RouteClass {
 }
 
 impl RouteClass {
-    /// True if the request only moves a deadline, so that it does no harm twice.
-    pub fn is_renewal(self) -> bool {
+    /// True for the renewal of a session. It only moves a deadline, so it does no harm twice.
+    pub fn is_session_renewal(self) -> bool {
         self == RENEWAL
     }
 }
@@ -44,7 +44,7 @@ pub enum AtAgent {
     Passed,
     /// The last response serves while no server can be reached.
     Kept,
-    /// The same, also after a restart of the agent: it says where services are.
+    /// The last response also serves after a restart of the agent: it says where services are.
     KeptOnDisk,
     /// A server would answer for its own machine.
     NotSupported,

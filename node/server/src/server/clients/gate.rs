@@ -119,8 +119,8 @@ struct PermitState {
     exceeds_address_limit: bool,
     shortage: Option<Shortage>,
     shared_reserve: Option<Arc<ReservePlace>>,
-    /// Time until which it may stay in a reserve. `None` before its first request with priority.
-    kept_until: Option<Instant>,
+    /// Time of the last request that has let it stay in a reserve.
+    renewed_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -247,7 +247,7 @@ impl PortGate {
             exceeds_address_limit,
             shortage: None,
             shared_reserve: None,
-            kept_until: None,
+            renewed_at: None,
         };
 
         let room = if has_file {
@@ -285,9 +285,9 @@ impl ConnectionPermit {
         let is_of_program = matches!(exceeded, Some(Refusal::Address(_))) && !priority.is_of_host();
         if exceeded.is_some()
             && priority.is_served_in_shortage()
-            && (state.kept_until.is_none() || !is_of_program)
+            && (state.renewed_at.is_none() || !is_of_program)
         {
-            state.kept_until = Some(Instant::now() + HEAD_TIME_MAX);
+            state.renewed_at = Some(Instant::now());
             state.shared_reserve.iter().for_each(|place| self.gate.shared_reserve.keep(place));
         }
         drop(state);
@@ -322,10 +322,12 @@ impl ConnectionPermit {
         let mut state = self.state.lock();
         let refusal = self.check_room(&mut state).err()?;
         let is_displaced = state.shared_reserve.as_ref().is_some_and(|place| place.is_lost());
-        let is_idle = is_displaced || state.kept_until.is_none_or(|until| until <= Instant::now());
-        let would_get_file =
-            || Descriptor::lowest_free().is_some_and(|free| self.gate.has_file(&self.client, free));
-        (is_idle || state.shortage == Some(Shortage::OpenFiles) && would_get_file()).then_some(refusal)
+        let silence = state.renewed_at.map_or(Duration::MAX, |at| at.elapsed());
+        // Its last renewal has had time for the response.
+        let can_move = state.shortage == Some(Shortage::OpenFiles)
+            && silence >= RESERVE_SILENCE_MAX
+            && self.gate.has_file(&self.client, Descriptor::lowest_free());
+        (is_displaced || silence >= HEAD_TIME_MAX || can_move).then_some(refusal)
     }
 
     /// Makes this an ordinary connection, as far as there is room for it by now.

@@ -10,7 +10,7 @@ use spine_dns::{
     Transport,
     limits::{DNS_RECURSION_TIME_MAX, DNS_RECURSIONS_MAX},
 };
-use spine_net::{Descriptor, OpenFiles};
+use spine_net::OpenFiles;
 use spine_replica::{
     World,
     world::{net::Net, rng::Rng},
@@ -54,6 +54,7 @@ impl Recursors {
         let mut failure = None;
         for recursor in &self.addresses {
             let answer = async {
+                OpenFiles::of_process().check_room_for_client()?;
                 match transport {
                     Transport::Udp => ask_in_datagram(*recursor, &question).await,
                     Transport::Tcp => self.ask_on_connection(*recursor, &question).await,
@@ -96,7 +97,6 @@ async fn ask_in_datagram(recursor: SocketAddr, question: &[u8]) -> io::Result<Ve
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     };
     let socket = UdpSocket::bind::<SocketAddr>(any).await?;
-    OpenFiles::of_process().check_socket_for_client(Descriptor::of(&socket))?;
     // Only its messages arrive then.
     socket.connect(recursor).await?;
     socket.send(question).await?;

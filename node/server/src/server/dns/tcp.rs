@@ -1,9 +1,9 @@
 //! Connections. Each message follows its length.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use spine_dns::{Reply, Transport, limits::DNS_IDLE_MAX};
-use spine_net::{Accepted, Listener, Stream};
+use spine_net::{Accepted, Listener, Stream, next_connection};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::watch,
@@ -14,9 +14,6 @@ use tokio::{
 use super::Parts;
 use crate::server::{clients::gate::PortGate, listen::ClientAddress, port::stopped};
 
-/// Pause after a failed accept. The usual cause is a lack of file descriptors.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
 /// Accepts connections until the stop signal. Then each one ends after the answer that it is waiting for.
 pub(super) async fn serve(
     port: Arc<Parts>,
@@ -26,19 +23,11 @@ pub(super) async fn serve(
 ) {
     let mut connections = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
+        let Accepted { stream, peer: client, descriptor } = tokio::select! {
             biased;
             () = stopped(&mut stop) => break,
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept_socket() => accepted,
-        };
-        let Accepted { stream, peer: client, descriptor } = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(port = "dns", %error, "can't accept a connection");
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
-            }
+            accepted = next_connection("dns", || listener.accept_socket()) => accepted,
         };
         let permit = match gate.open(&ClientAddress::Address(client).client(), descriptor) {
             Ok(permit) => permit,

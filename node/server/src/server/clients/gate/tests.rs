@@ -122,8 +122,12 @@ async fn a_connection_with_a_kept_file_is_closed_once_its_client_can_get_another
         [Some("open_files"), None]
     );
     let began = Instant::now();
-    reserve.until_evicted().await;
-    assert_eq!(began.elapsed(), RESERVE_SILENCE_MAX);
+    let renew = async {
+        tokio::time::sleep(RESERVE_SILENCE_MAX * 9 / 10).await;
+        treatment(&reserve, HOST_RENEWAL);
+    };
+    tokio::join!(biased; renew, reserve.until_evicted());
+    assert_eq!(began.elapsed(), 2 * RESERVE_SILENCE_MAX, "a renewal in progress isn't cut");
 }
 
 #[tokio::test(start_paused = true)]
