@@ -22,6 +22,8 @@ use crate::{
 
 /// Large values that are deleted from the full cluster. The later steps write into their room.
 const SPARE_VALUES: usize = 16;
+/// Further ones for the reserve of registrations, which a filling with instances takes too.
+const RESERVE_VALUES: usize = (8_usize << 20).div_ceil(LARGE_VALUE_BYTES);
 
 pub(crate) fn fill(site: &mut Site) {
     leases::grant(site);
@@ -29,7 +31,8 @@ pub(crate) fn fill(site: &mut Site) {
     for request in calls::setup() {
         site.ask(Port::Http, &request).must("a request of `setup` in calls.toml");
     }
-    for number in 0..SPARE_VALUES {
+    let reserve = if matches!(site.filling, Filling::Instances) { RESERVE_VALUES } else { 0 };
+    for number in 0..SPARE_VALUES + reserve {
         site.ask(Port::Grpc, &put(Port::Grpc, &format!("spare/{number}"), LARGE_VALUE_BYTES)).must("a put");
     }
     for ledger in [&site.keys, &site.instances] {

@@ -18,7 +18,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 use spine_core::etcd::EtcdRejection;
-use spine_registry::{access::BodyMeter, fair::Client, workers::Effort};
+use spine_registry::{access::BodyMeter, fair::Client, memory::Use, workers::Effort};
 use tonic::{Code, Status};
 
 use crate::{
@@ -180,6 +180,9 @@ async fn streamed_json(
     if message.len() <= limits::INLINE_JSON_BYTES_MAX {
         return to_json(&definition, message);
     }
+    // The stream has released its reservation. Without this one, it would let more and more messages wait for the
+    // threads. The message is here twice, and its text will be.
+    let _waiting = api.memory().count_for(&client, Use::Responses, 3 * message.len() as u64);
     in_task(async move {
         api.workers().make(&client, Effort::Costly, move || to_json(&definition, message)).await
     })
