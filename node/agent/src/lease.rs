@@ -321,6 +321,7 @@ fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
         Err(error) => return Renewal::Failed(error.to_string()),
     };
     match answer.verdict() {
+        Verdict::Accepted if answer.is_web_page() => Renewal::Refused(StatusCode::BAD_GATEWAY, answer.text()),
         Verdict::Accepted => Renewal::Done,
         Verdict::NotFound => Renewal::Missing,
         Verdict::Busy => Renewal::Busy(answer.text()),
@@ -405,6 +406,8 @@ mod tests {
         for (status, expected) in cases {
             assert_eq!(renewal_outcome(&answer(status)), expected, "{status}");
         }
+        let web_page = answer(200).map(|answer| Answer { body: "<html>".into(), ..answer });
+        assert!(matches!(renewal_outcome(&web_page), Renewal::Refused(..)));
         assert!(matches!(renewal_outcome(&Err(NoAnswer::Unreachable("".into()))), Renewal::Failed(_)));
     }
 

@@ -11,7 +11,8 @@ use crate::{Denied, Guard, Net, OpenFiles, Stream, explain_tls, host_and_port};
 
 /// Time after which a name's next address is tried as well, as RFC 8305 advises. A dead machine sends no refusal.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
-/// Attempts that wait at the same time. A further one ends the oldest, so that no name can take many open files.
+/// Attempts that wait at the same time. A further one ends the oldest, so that no name can take many open files. Its
+/// address gets one more attempt.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Error while connecting to a host.
@@ -75,12 +76,19 @@ pub async fn dial(
         }
     }
     let mut attempts = Vec::new();
+    let mut repeated = Vec::new();
     loop {
         if let Some(address) = untried.pop_front() {
             // The shares of the open files allow one socket for each probe.
             let kept =
                 if attempts.is_empty() || OpenFiles::of_process().are_short() { 0 } else { ATTEMPTS_MAX - 1 };
-            attempts.drain(..attempts.len().saturating_sub(kept));
+            for (ended, _) in attempts.drain(..attempts.len().saturating_sub(kept)) {
+                // It may only be slow, and the others may refuse.
+                if !repeated.contains(&ended) {
+                    repeated.push(ended);
+                    untried.push_back(ended);
+                }
+            }
             attempts.push((address, net.connect(address)));
         }
         if attempts.is_empty() {
@@ -154,7 +162,7 @@ mod tests {
         most_waiting: AtomicUsize,
     }
 
-    const BEHAVIOURS: [&str; 6] = ["open", "slow", "silent", "refused", "unreachable", "denied"];
+    const BEHAVIOURS: [&str; 7] = ["open", "slow", "silent", "refused", "unreachable", "denied", "lagging"];
 
     #[async_trait]
     impl Net for ScriptedNet {
@@ -167,6 +175,7 @@ mod tests {
             self.most_waiting.fetch_max(Arc::strong_count(&waiting) - 1, Ordering::Relaxed);
             match BEHAVIOURS[usize::from(address.port())] {
                 "slow" => sleep(Duration::from_millis(600)).await,
+                "lagging" => sleep(Duration::from_secs(1)).await,
                 "silent" => std::future::pending().await,
                 "refused" => return Err(io::ErrorKind::ConnectionRefused.into()),
                 "unreachable" => return Err(io::ErrorKind::NetworkUnreachable.into()),
@@ -194,6 +203,7 @@ mod tests {
             ("silent,open", 250, "connected"),
             ("slow,silent", 600, "connected"),
             ("silent,silent,silent,silent,silent,open", 1_250, "connected"),
+            ("lagging,silent,silent,refused", 1_750, "connected"),
             ("silent,refused", 9_000, "timeout"),
             ("silent,denied", 9_000, "timeout"),
             ("refused,unreachable", 0, "10.0.0.1:3: connection refused"),

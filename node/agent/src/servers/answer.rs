@@ -129,9 +129,14 @@ impl Answer {
         Ok(self)
     }
 
+    /// True if something other than a server has answered a call of the agent.
+    pub(crate) fn is_web_page(&self) -> bool {
+        self.body.trim_ascii_start().starts_with(b"<")
+    }
+
     /// Body of a refusal, for a message.
     pub(crate) fn text(&self) -> String {
-        if self.body.trim_ascii_start().starts_with(b"<") {
+        if self.is_web_page() {
             return format!(
                 "{} with a web page, which no server of Spine sends; check --join and any proxy",
                 self.status
