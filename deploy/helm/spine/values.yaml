@@ -36,7 +36,7 @@ managementTokenSecret: ""
 tlsSecret: ""
 # Secret whose key `seal.key` protects the registry's secrets. By default that key follows from the founding secret.
 sealKeySecret: ""
-# Further variables, as in a container's `env`. `spine serve --help` lists them.
+# Further variables, as in a container's `env`. `spine serve --help` lists them. They replace those of the chart.
 env: []
 # Further volumes of the pods, and their places in the container, as in a pod's specification.
 volumes: []
@@ -60,6 +60,14 @@ clusterDomain: cluster.local
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+priorityClassName: ""
+# Spreads the servers, for example over zones. Without a `labelSelector`, a constraint selects the servers:
+#   - { maxSkew: 1, topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule }
+topologySpreadConstraints: []
+# Fields that replace the chart's in the security contexts of pods and containers. `null` removes one: OpenShift needs
+# `fsGroup: null`, because it chooses the group.
+podSecurityContext: {}
+securityContext: {}
 
 # Copies this cluster's Services into a catalog: docs/kubernetes-sync.md.
 sync:

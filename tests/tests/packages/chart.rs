@@ -281,6 +281,33 @@ fn the_default_values_keep_each_port_and_volume_of_release_0_4() {
 }
 
 #[test]
+fn the_usual_values_adapt_the_pods() {
+    let place = tempfile::tempdir().unwrap();
+    let release = Release::render(
+        place.path(),
+        "env[0].name=TZ,env[0].value=UTC,env[1].name=SPINE_LOG_FORMAT,env[1].value=text,priorityClassName=high,\
+         topologySpreadConstraints[0].topologyKey=zone,podSecurityContext.fsGroup=null,\
+         securityContext.readOnlyRootFilesystem=false",
+    );
+    let (pod, container) = (release.pod(), release.container());
+    let variables =
+        items(&container["env"]).filter_map(|it| Some((text(&it["name"]), it["value"].as_str()?)));
+    let given: Vec<_> = variables.filter(|(name, _)| ["TZ", "SPINE_LOG_FORMAT"].contains(name)).collect();
+    assert_eq!(
+        given,
+        [("TZ", "UTC"), ("SPINE_LOG_FORMAT", "text")],
+        "a later one may refer to an earlier one"
+    );
+    assert_eq!(pod["priorityClassName"], "high");
+    let selector = &release.spec("StatefulSet", "spine")["selector"];
+    assert_eq!(pod["topologySpreadConstraints"][0]["labelSelector"], *selector);
+    assert_eq!(pod["securityContext"].get("fsGroup"), None);
+    assert_eq!(pod["securityContext"]["runAsNonRoot"], true);
+    assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], false);
+    assert_eq!(container["securityContext"]["allowPrivilegeEscalation"], false);
+}
+
+#[test]
 fn etcds_port_is_opened_only_on_request() {
     let place = tempfile::tempdir().unwrap();
     for (values, is_open) in [("", false), ("etcd=true", true)] {

@@ -1,5 +1,21 @@
-{{/* Settings of a server, as the variables of its container. */}}
+{{/*
+Variables of a server's container. Those of the value `env` replace the chart's. A variable may refer only to earlier
+ones, so they come last and in their order. SPINE_NAME stays first, because the chart's refer to it.
+*/}}
 {{- define "spine.env" -}}
+{{- $given := dict -}}
+{{- range .Values.env }}{{ $_ := set $given .name . }}{{ end -}}
+{{- $all := list -}}
+{{- range include "spine.settings" . | fromYamlArray -}}
+  {{- if not (hasKey $given .name) }}{{ $all = append $all . -}}
+  {{- else if eq .name "SPINE_NAME" }}{{ $all = append $all $given.SPINE_NAME }}{{ end -}}
+{{- end -}}
+{{- range .Values.env }}{{ if ne .name "SPINE_NAME" }}{{ $all = append $all . }}{{ end }}{{ end -}}
+{{ toYaml $all }}
+{{- end -}}
+
+{{/* Settings of a server that follow from the other values, as variables. */}}
+{{- define "spine.settings" -}}
 {{- $domain := include "spine.domain" . -}}
 {{- $init := include "spine.init" . -}}
 {{- $governance := .Values.governance | default (ternary "open" "" (empty $init)) -}}
@@ -86,8 +102,5 @@
 {{- with .Values.managementTokenSecret | default (include "spine.drawnTokenSecret" .) }}
 - name: SPINE_INITIAL_MANAGEMENT_TOKEN
   valueFrom: { secretKeyRef: { name: {{ quote . }}, key: token } }
-{{- end }}
-{{- with .Values.env }}
-{{ toYaml . }}
 {{- end }}
 {{- end -}}

@@ -82,3 +82,18 @@ first pod that calls `acl/bootstrap` would get every right. `spine init` closes 
 {{- define "spine.onlySync" -}}
 {{- if (.Values.sync | default dict).only }}true{{ end -}}
 {{- end -}}
+
+{{/* Security context. Takes a list of the defaults and of the fields that replace them. `null` removes one. */}}
+{{- define "spine.securityContext" -}}
+{{- $context := first . -}}
+{{- range $field, $value := last . -}}
+  {{- $_ := set $context $field $value -}}
+  {{- if kindIs "invalid" $value }}{{ $_ = unset $context $field }}{{ end -}}
+{{- end -}}
+{{ toJson $context }}
+{{- end -}}
+
+{{- define "spine.containerSecurityContext" -}}
+{{- $defaults := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+{{ include "spine.securityContext" (list $defaults .Values.securityContext) }}
+{{- end -}}

@@ -30,6 +30,9 @@ spec:
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       {{- if .Values.antiAffinity }}
       affinity:
         podAntiAffinity:
@@ -39,12 +42,16 @@ spec:
                 matchLabels:
                   {{- include "spine.selector" . | nindent 18 }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        fsGroup: 65532
-        # The default would open the identity's keys to the group at each start, and a server refuses such keys.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ merge (deepCopy .) (dict "labelSelector" (.labelSelector | default (dict "matchLabels" (include "spine.selector" $ | fromYaml)))) | toJson }}
+        {{- end }}
+      {{- end }}
+      {{- $defaults := dict "runAsNonRoot" true "fsGroup" 65532 "seccompProfile" (dict "type" "RuntimeDefault") }}
+      # The default policy would open the identity's keys to the group at each start, and a server refuses such keys.
+      {{- $_ := set $defaults "fsGroupChangePolicy" "OnRootMismatch" }}
+      securityContext: {{ include "spine.securityContext" (list $defaults .Values.podSecurityContext) }}
       containers:
         - name: spine
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
@@ -81,10 +88,7 @@ spec:
             timeoutSeconds: 5
             {{- end }}
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          securityContext: {{ include "spine.containerSecurityContext" . }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/spine }
             - { name: tmp, mountPath: /tmp }

@@ -49,16 +49,17 @@ spec:
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app.kubernetes.io/name: spine-sync, app.kubernetes.io/instance: {{ .Release.Name | quote }} }
-      securityContext:
-        runAsNonRoot: true
-        fsGroup: 65532
-        seccompProfile: { type: RuntimeDefault }
+      {{- $defaults := dict "runAsNonRoot" true "fsGroup" 65532 "seccompProfile" (dict "type" "RuntimeDefault") }}
+      securityContext: {{ include "spine.securityContext" (list $defaults .Values.podSecurityContext) }}
       containers:
         - name: sync
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
@@ -86,10 +87,7 @@ spec:
             - { name: SPINE_CA_FILE, value: /etc/spine/sync/ca.crt }
             {{- end }}
           resources: {{ toJson ($sync.resources | default dict) }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          securityContext: {{ include "spine.containerSecurityContext" . }}
       {{- with $sync.secret }}
           volumeMounts:
             - { name: spine, mountPath: /etc/spine/sync, readOnly: true }
