@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Delay that is always allowed for the end of a lease: two election timeouts and half a second.
-const GRACE: Duration = Duration::from_millis(1_700);
+const GRACE: Duration = Duration::from_millis(2 * 960 + 500);
 /// Time that a leader may take to notice the loss of its quorum.
 const NOTICE: Duration = Duration::from_secs(1);
 /// Largest delay of cluster time after all servers ended at once.

@@ -10,7 +10,7 @@ use crate::{
 
 /// Delay that is allowed beyond the TTL and the time without a leader: two election timeouts and half a
 /// second.
-const LATE_MAX: Duration = Duration::from_millis(2 * 600 + 500);
+const LATE_MAX: Duration = Duration::from_millis(2 * 960 + 500);
 /// Longest time that a slow disk takes for the entry that makes the check critical.
 const SLOW_DISK: Duration = Duration::from_millis(800);
 /// Longest delay that a change of leader causes: a new leader may know no newer time stamp than the last one
