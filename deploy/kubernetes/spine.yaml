@@ -35,8 +35,6 @@ spec:
         - --http-addr=off
         - --grpc-addr=off
         - --peer-addr=NODE_IP:2380
-        # Elections after about 1 s of silence, as with etcd: the servers share their processors with the control plane.
-        - --peer-round-trip=150ms
         - --peer-tls=require
         - --peer-tls-cert=/etc/kubernetes/pki/etcd/peer.crt
         - --peer-tls-key=/etc/kubernetes/pki/etcd/peer.key

@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_mins(2);
 /// Number of pauses of both followers.
 const PAUSES: usize = 10;
 /// Length of each pause.
-const PAUSE: Duration = Duration::from_millis(330);
+const PAUSE: Duration = Duration::from_millis(700);
 
 #[test]
 fn kills_of_the_leader_lose_nothing() {
@@ -88,7 +88,7 @@ fn a_leader_that_is_asked_to_stop_hands_over() {
     });
 }
 
-/// Followers start an election after 450 to 600 ms without their leader. While both are paused, no server
+/// Followers start an election after 0.96 to 1.62 s without their leader. While both are paused, no server
 /// answers the leader, and it must not stop sending heartbeats.
 #[test]
 fn a_short_pause_of_both_followers_costs_no_election() {

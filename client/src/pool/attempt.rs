@@ -41,8 +41,8 @@ use crate::{
 pub(crate) const READ_ATTEMPT_MIN: Duration = Duration::from_millis(500);
 /// Time without a response after which a server may be hung, so that the next one is asked.
 const OVERDUE_AFTER: Duration = Duration::from_secs(3);
-/// Shortest timeout of a write without a number, while there are other servers to try. It covers several
-/// elections in a row, because the outcome of such a write is unknown when it times out.
+/// Shortest timeout of a write without a number, while there are other servers to try. It covers an
+/// election, because the outcome of such a write is unknown when it times out.
 const WRITE_ATTEMPT_MIN: Duration = Duration::from_secs(2);
 /// Metadata key of a request: its number in a request session.
 const REQUEST: &str = "spine-request";

@@ -61,6 +61,10 @@ pub trait NodeMetrics: Send + Sync + 'static {
 pub enum RaftEvent {
     /// This node has learnt of a leader in a new term.
     NewLeader,
+    /// That has followed the silence of the former leader, and no transfer. Both are reported.
+    LeaderReplaced,
+    /// A timer of this node was late by so much, because its process didn't run.
+    Paused(Duration),
     /// A heartbeat was answered after this time, or not at all.
     Heartbeat(Option<Duration>),
     /// The same event with its recipient. Both are reported.

@@ -45,8 +45,6 @@ fn the_recipes_hold_while_leaders_are_killed() {
     let (mut servers, founders) = server::three(place.path(), ["n1", "n2", "n3"]);
     let arguments = [
         "serve".to_owned(),
-        // A loaded machine must not cost the cluster its leader for longer than the recipes try.
-        "--peer-round-trip=150ms".to_owned(),
         "--grpc-tls=require".to_owned(),
         format!("--initial-cluster={founders}"),
         format!("--tls-cert={}", file("tls/server.pem")),

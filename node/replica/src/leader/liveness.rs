@@ -14,7 +14,7 @@ use crate::raft::Timing;
 pub type LastContacts = BTreeMap<u64, Duration>;
 
 /// Tracks which servers still answer the leader. Reports one as failed after [`Timing::lost_after`] of
-/// silence, 1 s by default.
+/// silence.
 #[derive(Clone, Debug)]
 pub(super) struct FailureDetector {
     /// Node id of this server, which always counts as alive.
@@ -115,7 +115,7 @@ mod tests {
     }
 
     fn detector(now: Duration) -> FailureDetector {
-        FailureDetector::new(1, Timing::default(), now)
+        FailureDetector::new(1, Timing::for_lan(), now)
     }
 
     fn three() -> State {

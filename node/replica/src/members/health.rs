@@ -56,10 +56,10 @@ impl HealthHistory {
 /// Decides whether a member is healthy. The leader is. Another member has answered recently, and lacks few
 /// entries.
 ///
-/// Members answer heartbeats. So a silence shorter than the heartbeat interval, with half of it for the way,
-/// says nothing.
+/// The last heartbeat that a member has answered was sent up to two round trips ago. So a silence of two thirds of the
+/// lease says nothing.
 pub fn is_healthy(seen: &MembersView, settings: &Autopilot, id: u64, member: &MemberState) -> bool {
-    let silence_max = Duration::from_millis(settings.silence_max.0).max(seen.timing.heartbeat() * 3 / 2);
+    let silence_max = Duration::from_millis(settings.silence_max.0).max(seen.timing.lease() * 2 / 3);
     let newest = seen.members.get(&seen.leader).and_then(|leader| leader.matched).unwrap_or(seen.committed);
     let behind = newest.saturating_sub(member.matched.unwrap_or(0));
     id == seen.leader

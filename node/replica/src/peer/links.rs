@@ -183,9 +183,9 @@ impl Links {
     }
 
     /// Records that a request over `link` failed, or was not answered in time. The link is discarded if there
-    /// was no answer for an election timeout. A single request may fail for reasons of its own.
+    /// was no answer for [`Timing::silence_max`]. A single request may fail for reasons of its own.
     pub fn unheard(&self, link: &Link) {
-        if link.heard.lock().elapsed() > self.timing.election_timeout() {
+        if link.heard.lock().elapsed() > self.timing.silence_max() {
             self.discard(link);
         }
     }
@@ -209,8 +209,8 @@ fn channel(
 ) -> Channel {
     // The connector knows the real address. The URI is only a header that no server reads.
     Endpoint::from_static("http://peer")
-        // Less than an election takes, because the next attempt may succeed.
-        .connect_timeout(timing.heartbeat() * 5)
+        // Enough for the round trips of TCP and TLS. The next attempt may succeed where this one hangs.
+        .connect_timeout(timing.lease() * 5 / 3)
         .initial_stream_window_size(PEER_STREAM_WINDOW)
         .initial_connection_window_size(PEER_CONNECTION_WINDOW)
         .http2_keep_alive_interval(if lane == Lane::Hello { HELLO_PING_EVERY } else { PING_EVERY })

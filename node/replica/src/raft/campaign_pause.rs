@@ -63,8 +63,7 @@ impl CampaignPause {
 
     /// True if the three flushes of an election don't fit into openraft's shortest timeout.
     fn is_slow(&self, flush: Duration) -> bool {
-        let (shortest, _) = self.timing.campaign_after();
-        flush * 3 > shortest
+        flush * 3 > self.timing.campaign_delay_min()
     }
 
     fn pause_after(&self, flush: Duration) -> Duration {
@@ -92,7 +91,7 @@ mod tests {
 
     /// Length of the pause after writes of these durations. All times are in milliseconds.
     async fn pause_after(writes: &[u64], random: u64) -> u128 {
-        let pause = CampaignPause::new(Timing::default(), Arc::new(Fixed(random)));
+        let pause = CampaignPause::new(Timing::for_lan(), Arc::new(Fixed(random)));
         for write in writes {
             pause.time_write(advance(Duration::from_millis(*write))).await;
         }
@@ -119,7 +118,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pause_begins_during_the_second_slow_write() {
-        let pause = CampaignPause::new(Timing::default(), Arc::new(Fixed(0)));
+        let pause = CampaignPause::new(Timing::for_lan(), Arc::new(Fixed(0)));
         let write = async || {
             advance(Duration::from_millis(300)).await;
             pause.is_active()

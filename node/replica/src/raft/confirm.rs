@@ -98,7 +98,7 @@ impl Confirmer {
     async fn confirm(&mut self, mut round: Round<'_>) -> Result<u64, ReadError> {
         let began = Instant::now();
         self.streams.retain(|id, _| round.read.members.get_node(id).is_some());
-        let (_, lease) = round.links.timing().campaign_after();
+        let lease = round.links.timing().lease();
         let mut is_confirmed = false;
         if began < self.ask_all_at {
             self.ask(&mut round, self.fastest.clone());
@@ -143,7 +143,7 @@ impl Confirmer {
             let Some(peer) = round.read.members.get_node(&id).filter(|_| !is_asked) else {
                 continue;
             };
-            if self.streams.get_mut(&id).is_some_and(|stream| stream.is_broken(timing.election_timeout()))
+            if self.streams.get_mut(&id).is_some_and(|stream| stream.is_broken(timing.silence_max()))
                 && let Some(broken) = self.streams.remove(&id)
             {
                 links.unheard(&broken.link);

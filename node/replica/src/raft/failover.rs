@@ -29,7 +29,7 @@ impl Drop for OpenAppendStream {
 
 /// Campaigns whenever a leader stays silent after its stream has ended. Returns once Raft has ended.
 pub(super) async fn run(raft: &Raft<Types, StateMachine>, contact: &LeaderContact, timing: Timing) {
-    let (_, lease) = timing.campaign_after();
+    let lease = timing.lease();
     loop {
         contact.stream_ended.notified().await;
         let seen = raft.server_metrics().borrow_watched().clone();
@@ -41,7 +41,7 @@ pub(super) async fn run(raft: &Raft<Types, StateMachine>, contact: &LeaderContac
             continue;
         };
         // The leases of the others may end a moment later.
-        sleep(lease + timing.heartbeat() / 10 + timing.heartbeat() / 2 * turn).await;
+        sleep(lease + timing.heartbeat() / 10 + timing.campaign_spacing() * turn).await;
         let is_unchanged = raft.server_metrics().borrow_watched().vote == seen.vote;
         let is_silent = contact.since_last_contact().is_some_and(|ago| ago >= lease);
         if is_unchanged && is_silent && raft.trigger().elect(true).await.is_err() {

@@ -170,6 +170,12 @@ impl LeaderContact {
         self.last_contact.lock().map(|heard| heard.at.elapsed())
     }
 
+    /// See [`Consensus::leader_heard`].
+    fn leader_heard(&self) -> Option<Duration> {
+        let since_leading = self.led_at.lock().map(|at| at.elapsed());
+        self.since_last_contact().into_iter().chain(since_leading).min()
+    }
+
     /// Returns true if a leader sent a message within the last election timeout.
     fn has_leader(&self) -> bool {
         self.since_last_contact().is_some_and(|ago| ago <= self.timing.election_timeout())
@@ -241,8 +247,7 @@ impl Consensus {
     /// Time since the last message of any leader, or since this node was a confirmed leader itself. `None` if
     /// neither has happened since its start.
     pub fn leader_heard(&self) -> Option<Duration> {
-        let since_leading = self.contact.led_at.lock().map(|at| at.elapsed());
-        self.contact.since_last_contact().into_iter().chain(since_leading).min()
+        self.contact.leader_heard()
     }
 
     /// Time since a majority of the voters, this node included, last confirmed this node as their leader.
@@ -393,6 +398,7 @@ async fn publish(publisher: LeadershipPublisher) {
     let mut was_learner = false;
     let mut began = None;
     let mut counted_term = None;
+    let mut has_missed_leader = false;
     let mut pace = Pace::new(contact.timing);
     loop {
         // A clone, because a borrow would block openraft.
@@ -430,7 +436,12 @@ async fn publish(publisher: LeadershipPublisher) {
         });
         if leader.as_ref().is_some_and(|leader| counted_term.replace(leader.term) != Some(leader.term)) {
             observer.raft(RaftEvent::NewLeader);
+            if has_missed_leader {
+                observer.raft(RaftEvent::LeaderReplaced);
+            }
         }
+        has_missed_leader = (has_missed_leader && leader.is_none())
+            || contact.leader_heard().is_some_and(|ago| ago >= contact.timing.lease());
         leader_sender.send_if_modified(|known| {
             let changed = *known != leader;
             *known = leader;
@@ -458,6 +469,10 @@ async fn publish(publisher: LeadershipPublisher) {
             }
             // After a restart or a silence the vote names the leader already, so no metric changes.
             () = contact.leader_returned.notified() => {}
+        }
+        let late = decision.next.elapsed();
+        if late > contact.timing.heartbeat() {
+            observer.raft(RaftEvent::Paused(late));
         }
     }
 }

@@ -554,12 +554,11 @@ async fn start_openraft(
 
 fn config(timing: Timing) -> Config {
     let millis = |time: Duration| u64::try_from(time.as_millis()).expect("a few seconds");
-    let (campaign_min, campaign_max) = timing.campaign_after();
     Config {
         cluster_name: "spine".to_owned(),
         heartbeat_interval: millis(timing.heartbeat()),
-        election_timeout_min: millis(campaign_min),
-        election_timeout_max: millis(campaign_max),
+        election_timeout_min: millis(timing.campaign_delay_min()),
+        election_timeout_max: millis(timing.lease()),
         max_payload_entries: MESSAGE_ENTRIES_MAX,
         // See `pace`.
         enable_heartbeat: false,

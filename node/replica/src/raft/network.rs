@@ -45,10 +45,6 @@ use crate::{
 /// Interval between two attempts to reach a peer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// openraft sends a peer no heartbeat while the previous one is unanswered. So a call ends this long before
-/// the next heartbeat is due.
-const HEARTBEAT_MARGIN: Duration = Duration::from_millis(5);
-
 /// State that the clients of all peers share.
 pub(super) struct Network {
     pub(super) metrics: Arc<dyn NodeMetrics>,
@@ -139,6 +135,12 @@ impl PeerClient {
         Unreachable::new(&FailedCall { peer: self.peer.name.clone(), failure })
     }
 
+    /// Time for the response to a heartbeat, a pre-vote or a transfer. openraft suggests little more than the interval of
+    /// heartbeats, but counts a later response, too.
+    fn response_time(&self) -> Duration {
+        self.network.links.timing().lease()
+    }
+
     /// Makes a single call on the connection for heartbeats, and records whether the peer responded.
     async fn call<A, F>(
         &self,
@@ -164,10 +166,11 @@ impl PeerClient {
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
-        within: Duration,
     ) -> Result<AppendResult<Types>, PeerCallError> {
         let message = self.network.append_message(request, Some(self.header()));
-        let answer = self.call(within, |mut client| async move { client.heartbeat(message).await }).await?;
+        let answer = self
+            .call(self.response_time(), |mut client| async move { client.heartbeat(message).await })
+            .await?;
         Ok(rpc::message_appended(answer)?)
     }
 }
@@ -191,7 +194,7 @@ impl NetStreamAppend<Types> for PeerClient {
     fn stream_append<'s, S>(
         &'s mut self,
         mut requests: S,
-        option: RPCOption,
+        _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
@@ -208,11 +211,8 @@ impl NetStreamAppend<Types> for PeerClient {
                     );
                     return Err(self.unreachable(status.into()).into());
                 }
-                // Uses all available time. On a busy machine, a late response keeps a leader that would
-                // otherwise step down.
-                let within = option.hard_ttl().saturating_sub(HEARTBEAT_MARGIN);
                 let began = Instant::now();
-                let answer = self.heartbeat(heartbeat, within).await;
+                let answer = self.heartbeat(heartbeat).await;
                 let took = answer.is_ok().then(|| began.elapsed());
                 self.network.metrics.raft(RaftEvent::Heartbeat(took));
                 self.network.metrics.raft(RaftEvent::HeartbeatTo { peer: self.target, took });
@@ -240,11 +240,11 @@ impl NetVote<Types> for PeerClient {
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let message = rpc::vote_request_message(&request, self.header());
         let answer =
-            self.call(option.soft_ttl(), |mut client| async move { client.pre_vote(message).await }).await;
+            self.call(self.response_time(), |mut client| async move { client.pre_vote(message).await }).await;
         self.vote_response(answer)
     }
 }
@@ -264,10 +264,10 @@ impl NetTransferLeader<Types> for PeerClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let message = rpc::transfer_message(&request, self.header());
-        self.call(option.soft_ttl(), |mut client| async move { client.transfer_leader(message).await })
+        self.call(self.response_time(), |mut client| async move { client.transfer_leader(message).await })
             .await
             .and_then(|message| Ok(rpc::message_transferred(message, &request)?))
             .map_err(|failure| self.unreachable(failure).into())

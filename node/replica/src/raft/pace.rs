@@ -54,7 +54,7 @@ impl Pace {
     pub(super) fn follow(&mut self, silence: Option<Duration>, now: Instant) -> PaceDecision {
         self.heartbeat_at = None;
         // Nobody campaigns within the leader's lease.
-        let (_, lease) = self.timing.campaign_after();
+        let lease = self.timing.lease();
         let left = silence.map(|silence| lease.saturating_sub(silence)).filter(|left| !left.is_zero());
         if let Some(left) = left {
             self.campaign_from = None;
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_leader_sends_one_heartbeat_per_interval_however_often_it_is_asked() {
-        let (mut pace, start) = (Pace::new(Timing::default()), Instant::now());
+        let (mut pace, start) = (Pace::new(Timing::for_lan()), Instant::now());
         let sent: Vec<_> = (0..250).filter(|at| pace.lead(start + ms(*at)).sends_heartbeat).collect();
         assert_eq!(sent, [0, 100, 200]);
         assert_eq!(pace.lead(start + ms(250)).next, start + ms(300));
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_follower_sleeps_until_the_lease_of_its_leader_ends() {
-        let (mut pace, now) = (Pace::new(Timing::default()), Instant::now());
+        let (mut pace, now) = (Pace::new(Timing::for_lan()), Instant::now());
         let decision =
             |may_campaign, wait| PaceDecision { sends_heartbeat: false, may_campaign, next: now + ms(wait) };
         assert_eq!(pace.follow(Some(ms(40)), now), decision(false, 260));
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_follower_that_was_paused_reads_its_messages_before_it_campaigns() {
-        let (mut pace, now) = (Pace::new(Timing::default()), Instant::now());
+        let (mut pace, now) = (Pace::new(Timing::for_lan()), Instant::now());
         let mut may_campaign = |silence, at| pace.follow(Some(ms(silence)), now + ms(at)).may_campaign;
         assert!(!may_campaign(5_000, 0));
         assert!(!may_campaign(19, 20), "a heartbeat was waiting");

@@ -47,9 +47,9 @@ mod tests {
     fn follows_outage(messages: impl IntoIterator<Item = (u64, u64)>, now: u64) -> bool {
         let (mut progress, start) = (TimeProgress::default(), Instant::now());
         for (at, time_ms) in messages {
-            progress.record(time_ms, start + Duration::from_millis(at), Timing::default());
+            progress.record(time_ms, start + Duration::from_millis(at), Timing::for_lan());
         }
-        progress.follows_outage(start + Duration::from_millis(now), Timing::default())
+        progress.follows_outage(start + Duration::from_millis(now), Timing::for_lan())
     }
 
     #[test]

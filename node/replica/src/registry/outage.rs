@@ -163,7 +163,7 @@ mod tests {
 
     impl Leader {
         fn with_lease(seconds: u64) -> Self {
-            let clock = OutageClock::start(Time(0), Timing::default(), Duration::ZERO);
+            let clock = OutageClock::start(Time(0), Timing::for_lan(), Duration::ZERO);
             let mut leader = Self { clock, state: State::new(), now: 0, heard_at: 0, stalled_at: None };
             leader.apply(Command::LeaseGrant(LeaseGrant { id: LEASE, ttl: Ttl::seconds(seconds) }));
             leader

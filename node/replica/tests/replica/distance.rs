@@ -43,6 +43,18 @@ async fn servers_with_a_round_trip_of_300_ms_keep_their_leader() {
     cluster.stop().await;
 }
 
+/// Each response to a heartbeat arrives after the next one is due.
+#[tokio::test]
+async fn by_default_servers_with_a_round_trip_of_250_ms_keep_their_leader_and_take_writes() {
+    let cluster = Cluster::start_in(&far::world(Duration::from_millis(250)), |_| {}).await;
+    let [before, after] = terms_over_a_rest(&cluster).await;
+    for number in 0..3 {
+        write(&*cluster.registry(number), &format!("from {number}"), "far").await;
+    }
+    assert_eq!([after, cluster.registry(0).status().term], [before; 2]);
+    cluster.stop().await;
+}
+
 /// Servers that were started with a shorter distance, or run release 0.3.0, expect heartbeats at the usual
 /// interval.
 #[tokio::test]

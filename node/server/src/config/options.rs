@@ -98,8 +98,8 @@ options! {
     pub replace: Option<String>,
 
     /// Longest round trip between two servers, at busy hours too. It sets the heartbeat interval and the
-    /// election timeout. The default tolerates round trips of up to 90ms; beyond that the cluster can't keep
-    /// a leader [default: 50ms]
+    /// election timeout. The default tolerates round trips of 250ms and pauses of 0.7s. On a LAN with idle
+    /// machines, 50ms replaces a lost leader sooner [default: 180ms]
     #[arg(long, env = "SPINE_PEER_ROUND_TRIP", value_name = "DURATION", help_heading = CLUSTER)]
     pub peer_round_trip: Option<Span>,
 

@@ -164,6 +164,8 @@ impl spine_native::Host for Host {
                 state_capacity: self.registry.state_capacity(),
             }),
             host_overload_ms: self.condition.host_overload_ago(&state).map(millis),
+            recent_elections: self.metrics.recent_elections() as u64,
+            longest_pause_ms: millis(self.metrics.longest_pause()),
             short_sessions,
             short_sessions_total,
             name: status.name.to_string(),

@@ -6,6 +6,7 @@
 
 mod backups;
 mod clients;
+mod elections;
 mod etcd;
 mod labelled;
 mod links;
@@ -102,6 +103,7 @@ pub struct Metrics {
     backup_failures: Counter,
     backups: Mutex<BackupProgress>,
     digest_mismatches: Counter,
+    elections: Mutex<elections::Elections>,
     commands: Labelled<Counter, 3>,
     command_time: Labelled<Histogram, 3>,
     forbidden: Labelled<Counter, 2>,
@@ -170,6 +172,7 @@ impl Metrics {
             backup_failures: Counter::default(),
             backups: Mutex::default(),
             digest_mismatches: Counter::default(),
+            elections: Mutex::default(),
             commands: Labelled::default(),
             command_time: Labelled::new(request_histogram),
             forbidden: Labelled::default(),
@@ -341,6 +344,16 @@ impl Metrics {
         self.clock.monotonic().saturating_sub(self.started)
     }
 
+    /// Number of silent leaders that were replaced in the last 15 minutes.
+    pub(crate) fn recent_elections(&self) -> usize {
+        self.elections.lock().count(self.now())
+    }
+
+    /// Longest time for which this process hasn't run in those minutes.
+    pub(crate) fn longest_pause(&self) -> Duration {
+        self.elections.lock().longest_pause(self.now())
+    }
+
     /// Current time of the monotonic clock, to measure the duration for [`Metrics::request`].
     pub fn now(&self) -> Duration {
         self.clock.monotonic()
@@ -391,6 +404,10 @@ impl NodeMetrics for Metrics {
     }
 
     fn raft(&self, event: RaftEvent) {
+        // The other events come with each message.
+        if matches!(event, RaftEvent::LeaderReplaced | RaftEvent::Paused(_)) {
+            self.elections.lock().record(event, self.now());
+        }
         self.etcd.raft(event);
     }
 

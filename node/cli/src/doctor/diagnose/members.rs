@@ -7,6 +7,9 @@ use spine_client::proto as v1;
 use super::{Cause, ClusterFacts, Finding, network::is_silent, or_ok};
 use crate::doctor::{RESTORE_QUORUM, ServerFacts};
 
+/// Most elections in 15 minutes that get no warning, as with the alert `SpineFrequentElections`.
+const ELECTIONS_MAX: u64 = 4;
+
 /// State of a member, according to itself or to the other servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
@@ -196,6 +199,7 @@ pub(super) fn leader(facts: &ClusterFacts) -> Vec<Finding> {
             "run this again, because there may have been an election; if this remains, see the check peers",
         ));
     }
+    findings.extend(frequent_elections(CHECK, facts));
     if findings.is_empty() {
         findings.push(match leaders.keys().next() {
             Some((leader, term)) => Finding::ok(CHECK, format!("{leader}, in term {term}")),
@@ -203,6 +207,29 @@ pub(super) fn leader(facts: &ClusterFacts) -> Vec<Finding> {
         });
     }
     findings
+}
+
+/// Reports more elections than failures explain, with the measures of their two usual causes.
+fn frequent_elections(check: &'static str, facts: &ClusterFacts) -> Option<Finding> {
+    let answers = || facts.reached().map(|(name, diagnosis)| (name, &diagnosis.answer));
+    let elections = answers().map(|(_, answer)| answer.recent_elections).max()?;
+    let (paused, pause) =
+        answers().map(|(name, answer)| (name, answer.longest_pause_ms)).max_by_key(|it| it.1)?;
+    let round_trips = answers().flat_map(|(_, answer)| &answer.peers).map(|peer| peer.round_trip_us / 1_000);
+    let round_trip = round_trips.max()?;
+    let pause = if pause == 0 {
+        "no server has paused".to_owned()
+    } else {
+        format!("{paused} has paused for {pause} ms")
+    };
+    (elections > ELECTIONS_MAX).then(|| {
+        Finding::warn(
+            check,
+            "",
+            format!("{elections} elections in 15 min; longest round trip {round_trip} ms; {pause}"),
+            "give a server that pauses more CPU, or raise --peer-round-trip, which tolerates pauses of four times its value",
+        )
+    })
 }
 
 /// Says why a living member has returned no diagnosis, unless the checks `members` or `ports` do.

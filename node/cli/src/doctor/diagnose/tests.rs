@@ -274,6 +274,25 @@ fn a_recovery_is_advised_only_if_too_few_servers_run_and_they_know_no_leader() {
 }
 
 #[test]
+fn frequent_elections_are_reported_with_the_round_trip_and_the_pause() {
+    let measured = |elections| {
+        let mut facts = three();
+        answer(|answer| {
+            answer.recent_elections = elections;
+            answer.longest_pause_ms = 1_900;
+            answer.peers[0].round_trip_us = 410_000;
+        })(&mut facts.servers[1]);
+        let finding = members::leader(&facts).remove(0);
+        (finding.result == Warn).then_some(finding.measured)
+    };
+    assert_eq!(measured(4), None);
+    assert_eq!(
+        measured(5).unwrap(),
+        "5 elections in 15 min; longest round trip 410 ms; n2 has paused for 1900 ms"
+    );
+}
+
+#[test]
 fn a_certificate_that_renews_itself_is_fine_until_it_is_overdue() {
     let expires = |days: u64, margin_days: Option<u64>| {
         problems_after(upkeep(move |upkeep| {

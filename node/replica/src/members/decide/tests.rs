@@ -7,7 +7,7 @@ const NOW: Option<Duration> = Some(Duration::from_millis(80));
 const LONG_AGO: Option<Duration> = Some(Duration::from_secs(9));
 
 fn election_timeout() -> Duration {
-    Timing::default().election_timeout()
+    Timing::for_lan().election_timeout()
 }
 
 fn peer(name: &str) -> Peer {
@@ -29,7 +29,7 @@ fn seen(members: impl IntoIterator<Item = (u64, MemberState)>) -> MembersView {
         at: None,
         phase: Phase::Settled,
         committed: 100,
-        timing: Timing::default(),
+        timing: Timing::for_lan(),
         members: members.into_iter().collect(),
     }
 }

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Options that give etcd the heartbeat interval and the election timeout that Spine has by default.
-pub(crate) const SPINE_ELECTION: &[&str] = &["--heartbeat-interval", "100", "--election-timeout", "600"];
+pub(crate) const SPINE_ELECTION: &[&str] = &["--heartbeat-interval", "100", "--election-timeout", "960"];
 /// Keys of the requests that check whether a server is ready.
 const READY: KeySet = KeySet("ready");
 
