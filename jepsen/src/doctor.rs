@@ -101,6 +101,7 @@ pub fn examine(scratch: &Path) -> MechanismTests {
         tried(FaultKind::OldCopy, "cp of a directory", &|| disk::copied(scratch)),
         tried(FaultKind::Compaction, "Compact of etcd's API, on one server", &|| compaction(scratch)),
         tried(FaultKind::Overload, "SIGSTOP, SIGCONT, again and again", &pause),
+        tried(FaultKind::Throttle, "SIGSTOP, SIGCONT, again and again", &pause),
         tried(FaultKind::Drift, "libfaketime with a rate", &|| drift(scratch)),
         tried(FaultKind::Snapshot, "SIGKILL, SIGSTOP or dropped packets", &|| {
             kill().and_then(|_| pause()).and_then(|_| network::partition())

@@ -165,10 +165,10 @@ impl ScheduleGenerator {
         match kind {
             FaultKind::Kill => self.kill(),
             FaultKind::Pause => {
-                // Up to three election timeouts of effectively 600 ms, and now and then much longer.
+                // Up to three election timeouts of 0.96 s, and now and then much longer.
                 let lasts = match self.rng.random_range(0..5) {
                     0 => self.between((2_000, 6_000)),
-                    _ => self.between((100, 1_800)),
+                    _ => self.between((100, 2_900)),
                 };
                 let action = match self.rng.random_range(0..6) {
                     0 => Action::PauseAll,
@@ -206,7 +206,7 @@ impl ScheduleGenerator {
                 PacketFault::Delay(if is_short {
                     PacketFault::DELAY_SUPPORTED
                 } else {
-                    draw.between((30, 400))
+                    draw.between((25, 400))
                 })
             }),
             FaultKind::Loss => self.packets(|draw| PacketFault::Loss(draw.rng.random_range(2..=40))),
@@ -226,6 +226,14 @@ impl ScheduleGenerator {
             FaultKind::OldCopy => self.damage(|_| Damage::OldCopy),
             FaultKind::Compaction => (Action::Compact, self.between((3_000, 6_000))),
             FaultKind::Overload => (Action::Overload(self.target()), self.between((3_000, 8_000))),
+            FaultKind::Throttle => {
+                let (waits, runs) = if self.rng.random() { (90, 10) } else { (700, 1_500) };
+                let throttle = Action::Throttle {
+                    waits: Duration::from_millis(waits),
+                    runs: Duration::from_millis(runs),
+                };
+                (throttle, self.between((5_000, 10_000)))
+            }
             // Long enough for the smallest drift to be half a second.
             FaultKind::Drift => {
                 (Action::Drift(self.target(), self.one_of(&RATES)), self.between((5_000, 10_000)))

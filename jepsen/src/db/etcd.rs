@@ -31,7 +31,7 @@ pub(crate) const WORKLOADS: [Workload; 6] =
     [Workload::Register, Workload::Set, Workload::Watch, Workload::Append, Workload::Lock, Workload::Lease];
 
 /// Faults that need nothing of Spine.
-pub(crate) const FAULTS: [FaultKind; 10] = [
+pub(crate) const FAULTS: [FaultKind; 11] = [
     FaultKind::Kill,
     FaultKind::Pause,
     FaultKind::Partition,
@@ -42,6 +42,7 @@ pub(crate) const FAULTS: [FaultKind; 10] = [
     FaultKind::Duplication,
     FaultKind::Reordering,
     FaultKind::Compaction,
+    FaultKind::Throttle,
 ];
 
 /// Rules that are promises of Spine alone. Each new leader of etcd gives all leases their full time again,
@@ -81,8 +82,6 @@ pub(super) fn command(binary: &Path, settings: &ServerSettings, nodes: u8) -> Co
         .arg(&settings.data);
     command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
     command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-    // The faults and the checkers' time limits are made for Spine's election timeout.
-    command.args(["--heartbeat-interval=60", "--election-timeout=600"]);
     command
 }
 

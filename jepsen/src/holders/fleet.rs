@@ -70,8 +70,6 @@ impl Fleet {
             shape: if target == Target::Etcd { Shape::Etcd } else { Shape::Plain },
             nodes: 3,
             https: !matches!(target, Target::Etcd | Target::Consul),
-            // A slow election for a busy machine. It takes about as long as Consul's.
-            settings: &[("SPINE_PEER_ROUND_TRIP", "150ms")],
             directory: directory.to_owned(),
             ..ClusterSpec::default()
         };

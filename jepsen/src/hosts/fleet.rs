@@ -40,13 +40,9 @@ pub(super) const DNS: u16 = 8600;
 const PEER: u16 = 8300;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Settings of all servers: a slow election for a busy machine, and limits that only faults reach.
-const SERVER_OPTIONS: [&str; 4] = [
-    "--peer-round-trip=200ms",
-    "--state-quota-bytes=16777216",
-    "--client-requests-max=16",
-    "--client-connections-max=32",
-];
+/// Settings of all servers: limits that only faults reach.
+const SERVER_OPTIONS: [&str; 3] =
+    ["--state-quota-bytes=16777216", "--client-requests-max=16", "--client-connections-max=32"];
 
 /// Machine of a server (`n1` to `n6`) or of an agent (`h1` to `h15`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -216,6 +216,7 @@ impl<'a> Nemesis<'a> {
                 Ok(FaultEffect { detail: step.action.to_string(), ..FaultEffect::default() })
             }
             Action::Overload(target) => self.overload(self.resolve(*target), step.lasts),
+            Action::Throttle { waits, runs } => self.throttle(*waits, *runs, step.lasts),
             Action::Drift(target, percent) => self.drift(self.resolve(*target), *percent, step.lasts),
             Action::Snapshot(target, absence, killed) => {
                 self.outrun(self.resolve(*target), *absence, *killed)

@@ -89,18 +89,42 @@ impl Nemesis<'_> {
     /// Gives a server a fifth of the time for a while, and more writes than it can handle.
     pub(super) fn overload(&mut self, node: Node, lasts: Duration) -> io::Result<FaultEffect> {
         let writing = self.ballast.write_to(&self.cluster.endpoints());
-        let (process, start) = (self.cluster.server(node).process(), Instant::now());
-        let mut waits = 0;
-        while start.elapsed() < lasts {
-            process.signal(Signal::STOP)?;
-            thread::sleep(OVERLOADED_WAITS);
-            waits += u32::from(process.is_suspended());
-            process.signal(Signal::CONT)?;
-            thread::sleep(OVERLOADED_RUNS);
-        }
+        let evidence = self.suspend_repeatedly(&[node], OVERLOADED_WAITS, OVERLOADED_RUNS, lasts)?;
         drop(writing);
-        let evidence = (waits > 0).then(|| format!("{node} waited {waits} times for {OVERLOADED_WAITS:?}"));
         Ok(FaultEffect::on(node, format!("overload {node}"), evidence))
+    }
+
+    /// Lets all servers wait and run in turn for a while.
+    pub(super) fn throttle(
+        &self,
+        waits: Duration,
+        runs: Duration,
+        lasts: Duration,
+    ) -> io::Result<FaultEffect> {
+        let nodes = self.cluster.nodes();
+        let evidence = self.suspend_repeatedly(&nodes, waits, runs, lasts)?;
+        Ok(FaultEffect { detail: format!("throttle {}", list(&nodes)), nodes, cut_off: Vec::new(), evidence })
+    }
+
+    /// Returns the evidence, if the servers were seen to stand still.
+    fn suspend_repeatedly(
+        &self,
+        nodes: &[Node],
+        waits: Duration,
+        runs: Duration,
+        lasts: Duration,
+    ) -> io::Result<Option<String>> {
+        let processes = || nodes.iter().map(|node| self.cluster.server(*node).process());
+        let start = Instant::now();
+        let mut times = 0;
+        while start.elapsed() < lasts {
+            processes().try_for_each(|process| process.signal(Signal::STOP))?;
+            thread::sleep(waits);
+            times += u32::from(processes().all(|process| process.is_suspended()));
+            processes().try_for_each(|process| process.signal(Signal::CONT))?;
+            thread::sleep(runs);
+        }
+        Ok((times > 0).then(|| format!("{} waited {times} times for {waits:?}", list(nodes))))
     }
 
     /// Returns the error with which a server has ended, which must name one of these reasons. Any other end is

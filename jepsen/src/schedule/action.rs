@@ -94,8 +94,8 @@ pub enum PacketFault {
 }
 
 impl PacketFault {
-    /// Longest delay that the servers' default timing is made for: half of its round trip.
-    pub const DELAY_SUPPORTED: Duration = Duration::from_millis(25);
+    /// Longest delay that the servers' default timing is made for: half of a round trip of 250 ms.
+    pub const DELAY_SUPPORTED: Duration = Duration::from_millis(125);
 }
 
 /// Failure of the disk under a running server.
@@ -192,6 +192,13 @@ pub enum Action {
     Compact,
     /// The server is suspended for most of the time, while large values are written.
     Overload(Target),
+    /// All servers are suspended again and again.
+    Throttle {
+        /// Length of each suspension.
+        waits: Duration,
+        /// Time between two of them.
+        runs: Duration,
+    },
     /// The server's wall clock runs at this rate, in percent, and is set right at the end of the step.
     Drift(Target, u8),
     /// The server is away until it needs a snapshot. One end of the transfer may be killed.
@@ -228,6 +235,7 @@ impl Action {
             Self::Damage(Damage::OldCopy, _) => FaultKind::OldCopy,
             Self::Compact => FaultKind::Compaction,
             Self::Overload(_) => FaultKind::Overload,
+            Self::Throttle { .. } => FaultKind::Throttle,
             Self::Drift(..) => FaultKind::Drift,
             Self::Snapshot(..) => FaultKind::Snapshot,
             Self::Roll(..) | Self::Finalize => FaultKind::Upgrade,
@@ -341,6 +349,7 @@ impl fmt::Display for Action {
             Self::Damage(damage, target) => write!(f, "{damage} of {target}"),
             Self::Compact => f.write_str("compact the history again and again"),
             Self::Overload(target) => write!(f, "overload {target}"),
+            Self::Throttle { waits, runs } => write!(f, "let all run for {runs:?} after each {waits:?}"),
             Self::Drift(target, percent) => write!(f, "let the wall clock of {target} run at {percent} %"),
             Self::Snapshot(target, absence, killed) => {
                 let then = match killed {

@@ -49,6 +49,8 @@ pub enum FaultKind {
     Compaction,
     /// A server gets a fifth of the time, under more writes.
     Overload,
+    /// All servers run only part of the time, as under a used-up quota of CPU.
+    Throttle,
     /// The wall clock of a server runs fast or slow.
     Drift,
     /// A server is away until it needs a snapshot.
@@ -59,7 +61,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds of faults.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Kill,
         Self::Pause,
         Self::Partition,
@@ -82,6 +84,7 @@ impl FaultKind {
         Self::OldCopy,
         Self::Compaction,
         Self::Overload,
+        Self::Throttle,
         Self::Drift,
         Self::Snapshot,
         Self::Upgrade,
@@ -112,6 +115,7 @@ impl FaultKind {
             Self::OldCopy => "old_copy",
             Self::Compaction => "compaction",
             Self::Overload => "overload",
+            Self::Throttle => "throttle",
             Self::Drift => "drift",
             Self::Snapshot => "snapshot",
             Self::Upgrade => "upgrade",

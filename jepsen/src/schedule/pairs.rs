@@ -36,7 +36,8 @@ impl FaultKind {
     fn can_surround(self, second: Self) -> bool {
         // A slow disk and an overload keep the nemesis busy. A leader with a wrong clock keeps its
         // connections, but no server that starts again accepts its certificate.
-        let is_first = !matches!(self, Self::SlowDisk | Self::Overload | Self::Clock | Self::Upgrade);
+        let is_first =
+            !matches!(self, Self::SlowDisk | Self::Overload | Self::Clock | Self::Throttle | Self::Upgrade);
         // These end when all servers are back. So at most one server is without its data.
         let needs_all = matches!(
             second,
@@ -45,6 +46,7 @@ impl FaultKind {
                 | Self::CutFile
                 | Self::OldCopy
                 | Self::Snapshot
+                | Self::Throttle
                 | Self::Upgrade
         );
         // A run with compactions has them during all its steps.
