@@ -638,10 +638,10 @@ mod tests {
         let grant = LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(2) };
         let state = applied([Command::MemberUp(member()), Command::LeaseGrant(grant)]);
         let mut duties = duties();
-        for time in (0..=1_000).step_by(100) {
+        for time in (0..=1_600).step_by(100) {
             assert_eq!(duties.due(view(&state, time)), None);
         }
-        let due = duties.due(View { time: Time(2_000), ..view(&state, 1_100) });
+        let due = duties.due(View { time: Time(2_000), ..view(&state, 1_700) });
         assert!(matches!(due, Some(Duty::Propose(Command::MemberStatus(report))) if report.id == 2));
         duties.done();
     }

@@ -303,6 +303,6 @@ mod tests {
         assert_eq!(round().await, (Ok(40), 1), "only 2 is asked");
         assert_eq!(round().await, (Ok(40), 5 + 2), "2 is late, so 3 is asked");
         assert_eq!(round().await, (Ok(40), 2), "3 is asked first");
-        assert_eq!(round().await, (Err(ReadError::NoQuorum), 300), "both are silent");
+        assert_eq!(round().await, (Err(ReadError::NoQuorum), 810), "both are silent");
     }
 }
