@@ -56,6 +56,11 @@ impl Catalog {
         Self { checks: checks.collect(), ..Self::default() }
     }
 
+    /// True if the servers wait longer for a report to a short TTL check, and leave a miss to the agent.
+    pub(super) fn leaves_misses_to_agent(&self) -> bool {
+        self.checks.values().any(|row| row.details.agent_reports_misses)
+    }
+
     pub(super) fn has(&self, row: &Row) -> bool {
         match row {
             Row::Service(id) => self.instances.contains_key(id),

@@ -14,7 +14,7 @@ use spine_core::Ttl;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_model::duration::GoDuration;
 use spine_replica::world::rng::Rng;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{
     boot::Boot,
@@ -33,6 +33,8 @@ pub(super) const OTHER_TOKEN: &str = " (a token that the agent is given, as with
 /// Failed attempts to send pending changes, after which a host returns without them. Only those count for which
 /// a server had a leader.
 const SYNC_ATTEMPTS_MAX: u32 = 3;
+/// Time for the last renewal of an agent that stops. Its host's programs wait for the restart.
+const STOP_TIME: Duration = Duration::from_millis(500);
 
 /// True if an agent has run in this directory before.
 pub(super) fn has_node_id(directory: &Path) -> bool {
@@ -203,6 +205,7 @@ impl Lease<'_> {
                 node_meta: node.meta.clone(),
                 lease: GoDuration::from(Ttl::from(self.duration)),
                 rebooted: self.boot.is_news(),
+                reports_misses: true,
                 problems: self.host.problems(),
             };
             let answer = self.call(ServerRequest::put_json(path::REGISTER, &registration)).await;
@@ -236,7 +239,12 @@ impl Lease<'_> {
         let is_urgent = self.host.servers.ask(|uplink, now| uplink.needs_plain_renewal(now, changes_marks));
         let pending = (!is_urgent).then(|| timing.lock().begin_renewal(self.duration, self.host.moment()));
         let request = pending.as_ref().map(|pending| pending.request.clone());
-        let renewal = LeaseRenewal { problems: self.host.problems(), timing: request };
+        let renewal = LeaseRenewal {
+            problems: self.host.problems(),
+            timing: request,
+            reports_misses: true,
+            stopping: false,
+        };
         let answer = self.call(ServerRequest::put_json(path::LEASE, &renewal)).await;
         let outcome = renewal_outcome(&answer);
         match (&outcome, answer, pending) {
@@ -272,6 +280,16 @@ impl Lease<'_> {
 }
 
 impl Host {
+    /// Renews the lease a last time. A restart then has all of it, and the servers don't call the next renewal overdue.
+    pub(super) async fn announce_stop(&self) {
+        // The node of a host that isn't registered may be another one's.
+        if self.presence.borrow().is_registered() && self.servers.may_have_leader() {
+            let renewal = LeaseRenewal { stopping: true, ..LeaseRenewal::default() };
+            // After a failure the lease runs on from the renewal before.
+            let _ = timeout(STOP_TIME, self.call(ServerRequest::put_json(path::LEASE, &renewal))).await;
+        }
+    }
+
     /// Text for `/readyz` while the cluster refuses this host. A refused identity explains a refused token, so
     /// it comes first.
     pub(super) fn refusal_text(&self) -> Option<String> {

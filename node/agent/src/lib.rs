@@ -336,6 +336,11 @@ impl Agent {
         let _ = self.host.has_left.subscribe().wait_for(|has_left| *has_left).await;
     }
 
+    /// Tells the servers that this agent stops in order, and may be back soon. It takes at most half a second.
+    pub fn announce_stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.host.announce_stop())
+    }
+
     /// Takes the host's instances out of lookups, because its machine shuts down. Its sessions last until its lease ends.
     /// The instances return with the agent's next start. A failure is logged.
     pub fn announce_shutdown(&self) -> BoxFuture<'_, ()> {

@@ -65,6 +65,10 @@ impl Host {
         if let Some(refusal) = self.own_refusal(&write.write) {
             return Err(refusal.into());
         }
+        let _open = match &write.write {
+            HostWrite::Report { check, .. } => Some(self.results.begin_report(self.reported_check(check))),
+            _ => None,
+        };
         let mut is_answered = self.answer_repeat(&write);
         let renewed = self.repeats.renewed.notified();
         if !is_answered && self.postpone_report(&write) {

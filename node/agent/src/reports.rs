@@ -11,7 +11,10 @@ use spine_consul::{
     host::{ProbeReport, path},
     offer::Put,
 };
-use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl, catalog::HostRowId, health::TTL_EXPIRED};
+use spine_core::{
+    Check, CheckId, CheckKind, Index, Status, Ttl, catalog::HostRowId, health::expired_output,
+    limits::HOST_TIMED_TTL_MIN,
+};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
     sync::Notify,
@@ -30,6 +33,8 @@ use super::{
 const CONCURRENT_REPORTS: usize = 4;
 /// Longest time between two looks at results that the catalog has.
 const IDLE_TIME: Duration = Duration::from_mins(1);
+/// Shortest one, because each reads all results.
+const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
 /// Result of a probe or a script, or a program's report.
 #[derive(Clone, Debug, PartialEq)]
@@ -81,6 +86,28 @@ struct Entry {
     /// makes no new version for minutes, so the known row lacks it.
     reported: Option<(Index, Arc<str>)>,
     age: Age,
+    attempts: Attempts,
+}
+
+/// Reports of a program to a TTL check, whatever their outcome. A program that waits for a server hasn't missed one.
+#[derive(Clone, Copy, Default)]
+struct Attempts {
+    open: usize,
+    last_ended: Option<Instant>,
+}
+
+/// Report of a program that waits for its response.
+pub(super) struct OpenReport<'a> {
+    results: &'a CheckResults,
+    check: CheckId,
+}
+
+impl Drop for OpenReport<'_> {
+    fn drop(&mut self) {
+        if let Some(Entry { attempts, .. }) = self.results.entries.lock().get_mut(&self.check) {
+            *attempts = Attempts { open: attempts.open.saturating_sub(1), last_ended: Some(Instant::now()) };
+        }
+    }
 }
 
 /// What is known about the time of a report to a TTL check.
@@ -109,10 +136,22 @@ impl CheckResults {
         let output_at = before.map_or(now + OUTPUT_REPORT_INTERVAL, |before| before.output_at);
         let reported = before.and_then(|before| before.reported.clone());
         let has_new_output = before.is_some_and(|before| before.result.output != result.output);
-        entries.insert(id, Entry { result, is_sent, quiet_until, output_at, reported, age: Age::Known });
+        let attempts = before.map(|before| before.attempts).unwrap_or_default();
+        entries.insert(
+            id,
+            Entry { result, is_sent, quiet_until, output_at, reported, age: Age::Known, attempts },
+        );
         if is_news || has_new_output {
             self.news.notify_one();
         }
+    }
+
+    /// Keeps a TTL check from being called missed until the result is dropped.
+    pub(super) fn begin_report(&self, check: CheckId) -> OpenReport<'_> {
+        if let Some(entry) = self.entries.lock().get_mut(&check) {
+            entry.attempts.open += 1;
+        }
+        OpenReport { results: self, check }
     }
 
     /// Sets the time at which the last report to a TTL check is sent. `None` if the servers have it.
@@ -137,6 +176,7 @@ impl CheckResults {
                     output_at: now,
                     reported: None,
                     age: Age::Unknown,
+                    attempts: Attempts::default(),
                 };
                 self.entries.lock().entry(id.clone()).or_insert(entry);
             }
@@ -154,7 +194,8 @@ impl CheckResults {
     /// Results that the catalog lacks, with their rows.
     fn due(&self, catalog: &Catalog, now: Instant) -> Vec<(Arc<Check>, CheckResult)> {
         let mut entries = self.entries.lock();
-        entries.retain(|id, entry| catalog.checks.get(id).is_none_or(|row| entry.update(row, now)));
+        let clock = ReportClock::of(catalog, now);
+        entries.retain(|id, entry| catalog.checks.get(id).is_none_or(|row| entry.update(row, clock)));
         let due = entries.iter().filter_map(|(id, entry)| {
             let row = catalog.checks.get(id)?;
             entry.is_due(row, now).then(|| (row.clone(), entry.result.clone()))
@@ -165,8 +206,9 @@ impl CheckResults {
     /// Time at which a result may become due, unless the results or the catalog change before.
     fn next_look(&self, catalog: &Catalog, now: Instant) -> Instant {
         let entries = self.entries.lock();
-        let times = entries.iter().filter_map(|(id, entry)| entry.next_look(catalog.checks.get(id)?, now));
-        times.fold(now + IDLE_TIME, Instant::min).max(now + RETRY_DELAY)
+        let clock = ReportClock::of(catalog, now);
+        let times = entries.iter().filter_map(|(id, entry)| entry.next_look(catalog.checks.get(id)?, clock));
+        times.fold(now + IDLE_TIME, Instant::min).max(now + LOOK_PAUSE)
     }
 
     /// Delays the next attempt to send the result of a probe. A heartbeat can't wait, and another status doesn't.
@@ -197,16 +239,30 @@ impl CheckResults {
     }
 }
 
+/// Present time, and the side that notices a missed report to a short TTL check.
+#[derive(Clone, Copy)]
+struct ReportClock {
+    now: Instant,
+    is_left_to_agent: bool,
+}
+
+impl ReportClock {
+    fn of(catalog: &Catalog, now: Instant) -> Self {
+        Self { now, is_left_to_agent: catalog.leaves_misses_to_agent() }
+    }
+}
+
 impl Entry {
     /// Lets a report to a TTL check age. Returns false if it says nothing any more.
-    fn update(&mut self, row: &Check, now: Instant) -> bool {
+    fn update(&mut self, row: &Check, clock: ReportClock) -> bool {
         let CheckKind::Ttl(ttl) = row.definition.kind else { return true };
-        let is_old = now > self.old_at(ttl);
+        let is_old = clock.now >= self.old_at(ttl, clock);
         match self.age {
             Age::Known if is_old => {
                 // A failure that the program has reported is still sent, because a hold may serve its instance.
                 if self.result.status != Status::Critical {
-                    self.result = CheckResult::new(Status::Critical, TTL_EXPIRED.into(), now);
+                    let output = expired_output(&self.result.output);
+                    self.result = CheckResult::new(Status::Critical, output.into(), clock.now);
                     self.is_sent = true;
                 }
                 self.age = Age::Expired;
@@ -240,18 +296,26 @@ impl Entry {
         }
     }
 
-    fn next_look(&self, row: &Check, now: Instant) -> Option<Instant> {
+    fn next_look(&self, row: &Check, clock: ReportClock) -> Option<Instant> {
         let old_at = match row.definition.kind {
-            CheckKind::Ttl(ttl) if self.age != Age::Expired => Some(self.old_at(ttl)),
+            CheckKind::Ttl(ttl) if self.age != Age::Expired => Some(self.old_at(ttl, clock)),
             _ => None,
         };
-        self.due_at(row, now).into_iter().chain(old_at).min()
+        // A result that is due already has just failed to be sent.
+        let due_at = self.due_at(row, clock.now).map(|at| at.max(clock.now + RETRY_DELAY));
+        due_at.into_iter().chain(old_at).min()
     }
 
-    /// Time after which a report to a TTL check says nothing. The servers' time began with their response, and they
-    /// end it first.
-    fn old_at(&self, ttl: Ttl) -> Instant {
-        self.result.at + ttl.duration() + ANSWER_TIME
+    /// Time after which a report to a TTL check says nothing.
+    fn old_at(&self, ttl: Ttl, clock: ReportClock) -> Instant {
+        // The servers' time began with their response, and they end it first.
+        let after_servers = self.result.at + ttl.duration() + ANSWER_TIME;
+        if !clock.is_left_to_agent || ttl >= HOST_TIMED_TTL_MIN || self.age != Age::Known {
+            return after_servers;
+        }
+        let heard = if self.attempts.open > 0 { Some(clock.now) } else { self.attempts.last_ended };
+        let heard = heard.map_or(self.result.at, |heard| heard.max(self.result.at));
+        after_servers.min(heard + ttl.duration())
     }
 }
 
@@ -403,6 +467,27 @@ mod tests {
         results.record_attempt(&row, &revived[0].1, true);
         advance(RETRY_DELAY).await;
         assert_eq!(due(Status::Passing), 0, "another way of reporting isn't fought");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_ttl_is_missed_on_time_but_not_while_its_program_waits_for_a_server() {
+        let mut known = catalog(r#"{"Name": "c", "TTL": "3s"}"#, Status::Passing);
+        let (id, results) = (CheckId::parse("c").unwrap(), CheckResults::default());
+        let mut lease = Check::clone(&known.checks[&id]);
+        lease.details.agent_reports_misses = true;
+        known.checks.insert(CheckId::parse("lease").unwrap(), lease.into());
+        let due = || results.due(&known, Instant::now());
+        results.set(id.clone(), CheckResult::new(Status::Passing, "ok".into(), Instant::now()), true);
+        advance(Duration::from_secs(1)).await;
+        let waiting = results.begin_report(id.clone());
+        advance(Duration::from_secs(4)).await;
+        assert_eq!(due().len(), 0);
+        drop(waiting);
+        assert_eq!(results.next_look(&known, Instant::now()) - Instant::now(), Duration::from_secs(3));
+        advance(Duration::from_millis(2_999)).await;
+        assert_eq!(due().len(), 0);
+        advance(Duration::from_millis(1)).await;
+        assert_eq!(&*due()[0].1.output, "TTL expired (last output before timeout follows): ok");
     }
 
     #[tokio::test(start_paused = true)]

@@ -97,6 +97,8 @@ const CORRECTIONS: &[(Feature, &str)] = &[
         Feature::RegistrationsHaveAReserve,
         "hosts and instances can register although keys have filled the quota",
     ),
+    (Feature::SilentHostsLeaveLookups, "a host that loses power leaves lookups within 10 s"),
+    (Feature::AgentsReportMisses, "TTL checks under 10 s outlast their agent's change of server"),
 ];
 
 /// Corrections that begin when the feature level rises from one number to another.

@@ -195,6 +195,10 @@ pub enum Feature {
     UnheardDrainsLast,
     /// Registrations of hosts and instances have a reserve beyond the quota.
     RegistrationsHaveAReserve,
+    /// A host leaves lookups before its lease ends, if its machine is silent or one of its locks has expired.
+    SilentHostsLeaveLookups,
+    /// A short TTL check outlasts a change of server, if the agent of its host reports a miss itself.
+    AgentsReportMisses,
 }
 
 impl Feature {
@@ -291,7 +295,9 @@ impl Feature {
             | Self::OnlySilenceIsHeld
             | Self::HostsAnnounceShutdown
             | Self::UnheardDrainsLast
-            | Self::RegistrationsHaveAReserve => 10,
+            | Self::RegistrationsHaveAReserve
+            | Self::SilentHostsLeaveLookups
+            | Self::AgentsReportMisses => 10,
         }
     }
 }

@@ -18,6 +18,7 @@ mod expire;
 mod extension;
 mod governance;
 mod hold;
+mod host_contact;
 mod host_timing;
 mod identity;
 mod lease;

@@ -12,6 +12,7 @@
 //!
 //! The crate serves Spine's other crates, and may change in any release.
 
+mod contact;
 mod dial;
 mod guard;
 mod open_files;
@@ -20,6 +21,7 @@ mod tls;
 pub mod x509;
 
 pub use self::{
+    contact::Contact,
     dial::{DialError, dial, dial_address, handshake, secure},
     guard::{Denied, Guard},
     open_files::{Descriptor, OpenFiles},

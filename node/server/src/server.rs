@@ -26,6 +26,7 @@ mod etcd;
 mod first_credentials;
 mod handshakes;
 mod host;
+mod host_contact;
 mod identity;
 mod in_process;
 #[doc(hidden)]
@@ -80,6 +81,7 @@ use self::{
     certificates::Certificates,
     clients::gate::{ConnectionGate, Reserves},
     handshakes::Handshakes,
+    host_contact::AgentConnections,
     identity::RunningIdentity,
     in_process::{PipeConnector, PipeListener},
     listen::{ClientListener, Listeners},
@@ -224,6 +226,7 @@ pub struct Server {
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
     _keeping_meta: Task,
+    _watching_hosts: Task,
     _importing: Task,
     _following_memory: Vec<Task>,
     main_runtime: MainRuntime,
@@ -344,7 +347,9 @@ impl Server {
         let (in_process, pipes) = PipeConnector::new(&config);
         let enrollment = &identity.enrollment;
         let described = settings::starting(&config, &locations, &settings);
-        let ports = Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment, described };
+        let agents = Arc::<AgentConnections>::default();
+        let ports =
+            Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment, described, agents: &agents };
         let ports = ports.serve(&wait_status, &config, &memory.budget, &metrics, &stop);
 
         identity.find_cluster(&mut settings, &certificates, &wait_status).await?;
@@ -424,6 +429,7 @@ impl Server {
             temporary,
             _replacing_root: replacing_root,
             _keeping_meta: keeping_meta,
+            _watching_hosts: Task::spawn(agents.watch(registry.clone())),
             _importing: Task::spawn(spine_link::import(registry)),
             _following_memory: following_memory,
             main_runtime: MainRuntime::default(),
@@ -532,6 +538,7 @@ struct Ports<'a> {
     dns: &'a Arc<dns::Parts>,
     enrollment: &'a Enrollment,
     described: spine_consul::StartingServer,
+    agents: &'a Arc<AgentConnections>,
 }
 
 impl Ports<'_> {
@@ -544,7 +551,7 @@ impl Ports<'_> {
         metrics: &Arc<Metrics>,
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
-        let Self { listeners, pipes, routers, dns, enrollment, described } = self;
+        let Self { listeners, pipes, routers, dns, enrollment, described, agents } = self;
         let http = routers.http(wait_status, described);
         let grpc = routers.grpc(wait_status, enrollment);
         let gate = ConnectionGate::of_server(config.client_limits.connections, memory.clone());
@@ -568,6 +575,7 @@ impl Ports<'_> {
                 gate: gate.for_port(config.connections_max, protocol.reserves()),
                 unsent: unsent.clone(),
                 handshakes: handshakes.clone(),
+                agents: agents.clone(),
                 metrics: metrics.clone(),
             };
             Some(port.serve(stop.clone()))

@@ -59,6 +59,8 @@ pub(crate) fn run(options: spine_agent::Options) -> Exit {
         systemd::stopping();
         if systemd::is_machine_shutting_down().await {
             agent.announce_shutdown().await;
+        } else {
+            agent.announce_stop().await;
         }
         agent.stop().await;
         Exit::Ok

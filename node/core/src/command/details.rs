@@ -63,6 +63,9 @@ tagged_fields! {
         /// Node whose health the check copies, or the node of that instance if it isn't the check's own.
         /// Since level 5.
         alias_node: Option<NodeName> => AliasNode,
+        /// True for the lease of an agent that reports when a short TTL check of its host misses a report. Since level
+        /// 10.
+        agent_reports_misses: bool => AgentReportsMisses,
     }
 }
 
@@ -158,6 +161,9 @@ impl Registration {
     /// at such a level.
     pub fn into_command(mut self, level: u32) -> Command {
         self.service.is_from_server_file &= level >= Feature::PartialWrites.level();
+        for details in self.checks.values_mut() {
+            details.agent_reports_misses &= level >= Feature::AgentsReportMisses.level();
+        }
         if level < Feature::RegistrationDetails.level() && !self.service.is_in_mesh() || !self.has_details() {
             Command::Register(Box::new(self.register))
         } else {
@@ -168,7 +174,9 @@ impl Registration {
     /// Newest feature that the registration or its details need.
     pub(super) fn feature(&self) -> Feature {
         let is_new = |details: &CheckDetails| details.on_host || details.host_lease || details.is_alias();
-        if self.service.is_from_server_file {
+        if self.checks.values().any(|details| details.agent_reports_misses) {
+            Feature::AgentsReportMisses
+        } else if self.service.is_from_server_file {
             Feature::PartialWrites
         } else if self.service.is_in_mesh() {
             Feature::Mesh

@@ -110,7 +110,8 @@ impl UnstatedFields {
         }
         match (&mut check.kind, &stored.kind) {
             (CheckKind::External, CheckKind::External) if self.check_kinds.contains(&check.id) => {
-                *details = CheckDetails { host_lease: false, ..stored_details.clone() };
+                *details =
+                    CheckDetails { host_lease: false, agent_reports_misses: false, ..stored_details.clone() };
             }
             (CheckKind::Http(probe), CheckKind::Http(stored)) => {
                 restore_secrets(probe, stored, self.check_secrets.contains(&check.id));

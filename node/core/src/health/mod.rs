@@ -30,6 +30,17 @@ pub const TTL_EXPIRED: &str = "TTL expired";
 /// Beginning of the output of a probe that got neither a response nor a refusal. It is part of the output because rows,
 /// reports and the messages between servers all carry that, at every feature level.
 pub const NO_RESPONSE: &str = "No response";
+/// Id of the check that takes a silent host out of lookups before its lease ends.
+pub const HOST_CONTACT: &str = "_host_contact";
+
+/// Output of a TTL check that got no further report after one with the output `last`.
+pub fn expired_output(last: &str) -> String {
+    if last.is_empty() {
+        TTL_EXPIRED.into()
+    } else {
+        format!("{TTL_EXPIRED} (last output before timeout follows): {last}")
+    }
+}
 
 /// Row of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -23,7 +23,9 @@ const BY_ADDRESS: &str = "The agent is older than release 0.5.0, and is recogniz
 const RESTORED: &str = " Restored from a snapshot.";
 /// Output of a lease while the agent renews it.
 const ALIVE: &str = "Agent alive and reachable";
-/// Beginning of each further line of that output.
+/// Output of a lease after the last renewal of an agent that has stopped in order.
+pub const AGENT_STOPPED: &str = "Agent stopped, and may be restarting";
+/// Beginning of each further line of a living agent's output.
 const PROBLEM: &str = "Problem: ";
 
 impl CheckDefinition {
@@ -45,6 +47,10 @@ impl Check {
     /// True if this is the lease of a host whose agent hasn't registered since a restore or a recovery.
     pub fn is_restored_lease(&self) -> bool {
         self.details.host_lease && self.definition.is_restored_lease()
+    }
+
+    pub(crate) fn is_lease_of_stopped_agent(&self) -> bool {
+        *self.output == *AGENT_STOPPED
     }
 }
 

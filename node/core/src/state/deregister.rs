@@ -196,7 +196,7 @@ impl State {
         let service = self.service_of(&check);
         self.health.write(w, key, service, None);
         self.forget_check_failure(w, key);
-        if check.is_host_lease() {
+        if check.is_host_lease() || self.is_contact_check(&check) && !self.is_host_lost(&key.node) {
             self.record_host_return(w, &key.node);
         }
         self.doom_leases_of_check(w, key);

@@ -5,7 +5,7 @@ use crate::{
     command::Status,
     deadline::DeadlineKey,
     feature::Feature,
-    health::{Check, TTL_EXPIRED},
+    health::{Check, expired_output},
     id::{CheckKey, InstanceKey},
     kv::OpenRevision,
     limits,
@@ -42,10 +42,11 @@ impl State {
     fn expire(&mut self, w: &mut Writer, at: Time, key: DeadlineKey) {
         match key {
             DeadlineKey::Lease(id) => {
+                self.doubt_lock_holder(w, id);
                 self.revoke_lease(w, &mut OpenRevision::default(), id)
                     .expect("a lease's deadline is removed with the lease");
             }
-            DeadlineKey::CheckTtl(check) => self.expire_ttl_check(w, &check),
+            DeadlineKey::CheckTtl(check) => self.expire_ttl_check(w, at, &check),
             DeadlineKey::Critical(check) => self.deregister_critical(w, &check),
             DeadlineKey::Heartbeat(instance) if self.is_held_with_host(&instance) => {
                 let row = self.heartbeats.get(&instance).expect("a heartbeat's deadline is removed with it");
@@ -77,13 +78,13 @@ impl State {
     }
 
     /// Makes a TTL check critical, because no report came in time.
-    fn expire_ttl_check(&mut self, w: &mut Writer, key: &CheckKey) {
+    fn expire_ttl_check(&mut self, w: &mut Writer, at: Time, key: &CheckKey) {
         let check = self.health.check(key).expect("a check's deadlines are removed with the check").clone();
-        let output = if check.output.is_empty() {
-            TTL_EXPIRED.into()
-        } else {
-            format!("{TTL_EXPIRED} (last output before timeout follows): {}", check.output)
-        };
+        if self.is_outdated_doubt(&check, at) {
+            self.remove_check(w, key);
+            return;
+        }
+        let output = expired_output(&check.output);
         // The deadline of an implicit check counts from the last report, so it stays as it is.
         let forgotten = self.deadlines.get(&DeadlineKey::Implicit(key.clone()));
         let after = Check {
@@ -91,7 +92,8 @@ impl State {
             ..Check::clone(&check).with_report(w, Status::Critical, &output.into())
         };
         self.put_check(w, after.clone());
-        if after.is_host_lease() {
+        // A host counts from the moment at which it leaves the lookups, and only once.
+        if self.is_contact_check(&after) || after.is_host_lease() && !self.has_lost_contact(&key.node) {
             self.record_lost_host(w, &key.node);
         } else {
             self.record_check_failure(w, &after);

@@ -17,6 +17,7 @@ use crate::{
     command::{Dialect, Renewal, RenewalRequest},
     deadline::DeadlineKey,
     feature::Feature,
+    health::HOST_CONTACT,
     limits,
     outcome::Renewed,
     time::{Time, Ttl},
@@ -54,11 +55,12 @@ impl State {
         })
     }
 
-    /// Returns the next extensions for hosts whose leases or windows end before `soon`.
+    /// Returns the next extensions for hosts whose leases, windows or doubts end before `soon`.
     pub fn host_extensions(&self, soon: Time, from: &ExtensionCursor, bytes_max: u64) -> ExtensionBatch {
         self.extensions_before(soon, from, bytes_max, |key| {
             let is_of_host = matches!(key, DeadlineKey::HostTiming(_))
-                || matches!(key, DeadlineKey::CheckTtl(check) if self.is_host_lease(check));
+                || matches!(key, DeadlineKey::CheckTtl(check)
+                    if self.is_host_lease(check) || check.id.as_str() == HOST_CONTACT);
             let since = self.deadlines.extended_since(key);
             let has_patience = since.is_none_or(|since| soon < since.after(limits::HOST_EXTENSIONS_FOR));
             (is_of_host && has_patience).then(|| self.extension(key, limits::HOST_TIMING_WINDOW_MAX))?

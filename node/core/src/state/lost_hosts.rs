@@ -1,8 +1,10 @@
 //! Hosts whose leases end together, as a [mass failure](super::hold). Since level 8.
 //!
-//! When a lease runs out, each healthy instance of its host counts as failed. A hold then covers the checks
-//! that are critical only because the agent is silent: the lease, and the TTL checks that ran out after its
-//! last renewal. A host that leaves, shuts down, or reports its lease as critical, counts for nothing.
+//! When a lease runs out, or the [contact](super::host_contact) is lost before, each healthy instance of the host
+//! counts as failed. A hold then covers the checks that are critical only because the agent is silent: those two, and
+//! the TTL checks that ran out after its last renewal.
+//!
+//! A host that leaves, shuts down, or reports its lease as critical, counts for nothing.
 //!
 //! The agent can't report that a held instance has died. So a server may report its checks as critical.
 
@@ -20,7 +22,7 @@ use crate::{
 };
 
 impl State {
-    /// Records that the lease of a host has run out. Begins a hold if this makes a mass failure.
+    /// Records that a host has left the lookups by its silence. Begins a hold if this makes a mass failure.
     pub(super) fn record_lost_host(&mut self, w: &mut Writer, node: &NodeName) {
         if !self.has(Feature::LostHostsAreHeld) || self.hold_limit() == Ttl(0) {
             return;
@@ -115,7 +117,8 @@ impl State {
         let (CheckKind::Ttl(_), Some(expired)) = (&check.definition.kind, check.critical_since) else {
             return false;
         };
-        check.output.starts_with(TTL_EXPIRED) && self.is_after_last_renewal(&check.node, expired)
+        self.is_contact_check(check)
+            || check.output.starts_with(TTL_EXPIRED) && self.is_after_last_renewal(&check.node, expired)
     }
 
     /// True if a maintenance of an instance began after its agent fell silent. If the instance were removed, the agent
@@ -126,11 +129,14 @@ impl State {
             && drains.any(|drain| drain.critical_since.is_some_and(|at| self.is_after_last_renewal(node, at)))
     }
 
-    /// True if the lease of a host has run out, and wasn't renewed after this time.
+    /// True if a host is lost, and its lease wasn't renewed after this time.
     fn is_after_last_renewal(&self, node: &NodeName, time: Time) -> bool {
         self.host_lease(node).is_some_and(|lease| match (&lease.definition.kind, lease.critical_since) {
             (CheckKind::Ttl(ttl), Some(ended)) => time.after(*ttl) >= ended,
-            _ => false,
+            _ => {
+                self.has_lost_contact(node)
+                    && self.last_renewal(node).is_some_and(|(renewed, _)| time >= renewed)
+            }
         })
     }
 
@@ -153,7 +159,8 @@ impl State {
             return None;
         }
         // A result from an earlier loss of the host is outdated.
-        let since = check.definition_index.max(self.host_lease(&check.node)?.modify_index);
+        let lost = self.contact_check(&check.node).or(self.host_lease(&check.node))?;
+        let since = check.definition_index.max(lost.modify_index);
         self.assign_to_server(check, since)
     }
 

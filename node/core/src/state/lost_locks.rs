@@ -116,6 +116,21 @@ impl State {
         }
     }
 
+    /// Node of the host on which a lease holds a lock. `None` if several nodes have the holder's address.
+    pub(super) fn node_of_lock_holder(&self, id: LeaseId) -> Option<NodeName> {
+        let holder = self.lock_hosts.holders.get(&id)?;
+        if self.kv.count_locked_by(id) + self.kv.count_of_lease(id) == 0 {
+            return None;
+        }
+        match &holder.host {
+            LockHost::Node(node) => Some(node.clone()),
+            LockHost::Address(address) => {
+                let mut nodes = self.catalog.by_address.nodes_at(*address);
+                nodes.next().filter(|_| nodes.next().is_none()).cloned()
+            }
+        }
+    }
+
     fn record_lock_holder(&mut self, id: LeaseId, sender: Option<IpAddr>) {
         // The node of a server says nothing about the machines of its clients.
         let node = self.leases.terms(id).and_then(|terms| terms.node.clone());

@@ -218,7 +218,9 @@ impl State {
         let service = self.service_of(&check);
         let before = self.health.check(&key).cloned();
         let is_ended_lease = |check: &Check| check.is_host_lease() && check.status == Status::Critical;
-        let host_returns = before.as_deref().is_some_and(is_ended_lease) && !is_ended_lease(&check);
+        let host_returns = before.as_deref().is_some_and(is_ended_lease)
+            && !is_ended_lease(&check)
+            && !self.has_lost_contact(&key.node);
         let mut affected = check.definition.service.clone();
         if let Some(before) = before.filter(|row| row.definition.service != check.definition.service) {
             // The check now monitors another instance or the node. Watchers of the previous one must see it

@@ -158,6 +158,7 @@ impl State {
         }
         let row = self.health.check(check).expect("it holds the report").clone();
         self.set_check_deadlines(w, check, &row);
+        self.allow_for_change_of_server(w.time, &row);
         self.remaining(w.time, &DeadlineKey::CheckTtl(check.clone()))
     }
 

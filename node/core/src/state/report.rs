@@ -61,6 +61,9 @@ impl State {
         if is_observed_failure {
             self.forget_check_failure(w, &check.key());
         }
+        if let Some(stored) = self.health.check(&check.key()).cloned() {
+            self.allow_for_change_of_server(w.time, &stored);
+        }
         Ok(Outcome::CheckUpdated { created })
     }
 

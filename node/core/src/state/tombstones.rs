@@ -6,7 +6,6 @@
 use super::State;
 use crate::{
     catalog::HostRowId,
-    command::Status,
     deadline::DeadlineKey,
     event::{Change, Delta, Event},
     feature::Feature,
@@ -27,10 +26,10 @@ impl State {
         self.remove_instance(w, key)
     }
 
-    /// Removes an instance that was critical for too long. While the lease of its host has ended, nobody runs
+    /// Removes an instance that was critical for too long. While its host is lost, nobody runs
     /// or reports its checks. So it may be alive, and the agent registers it again when it is back.
     pub(super) fn remove_critical_instance(&mut self, w: &mut Writer, key: &InstanceKey) {
-        if self.host_lease(&key.node).is_some_and(|lease| lease.status == Status::Critical) {
+        if self.is_host_lost(&key.node) {
             self.remove_instance(w, key);
         } else {
             self.remove_expired_instance(w, key);

@@ -304,7 +304,8 @@ fn check_change(state: &State, node: &NodeName, id: &CheckId) -> u64 {
         .health
         .check(&key)
         .map_or(0, |check| aliases(state, &key.node, check.definition.service.as_ref()));
-    let is_lease = state.health.check(&key).is_some_and(|check| check.is_host_lease());
+    let is_lease =
+        state.health.check(&key).is_some_and(|check| check.is_host_lease() || state.is_contact_check(check));
     CATALOG_WRITE + followers + if is_lease { lost_instances(state, &key.node) } else { 0 }
 }
 

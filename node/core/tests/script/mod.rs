@@ -127,6 +127,16 @@ impl Script {
                 self.state = self.saved.resumed(100);
                 Ok(String::new())
             }
+            "machine_silent" | "machine_heard" => {
+                let host = node(args)?;
+                let report = match name {
+                    "machine_silent" => {
+                        self.state.silent_machine_report(&host, &spine_core::NodeName::parse("s1")?)
+                    }
+                    _ => self.state.heard_machine_report(&host),
+                };
+                Ok(report.map_or("no report".into(), |report| self.apply(vec![Request::internal(report)])))
+            }
             "held" => Ok(format!("{:?}", self.state.hold())),
             "clients_session" => {
                 let checked = self.state.check_clients_session(SessionId(pos(args)?.parse()?));

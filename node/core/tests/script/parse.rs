@@ -274,8 +274,8 @@ pub(crate) fn register(args: &mut ArgumentConsumer<'_>) -> Result<Register, Box<
 }
 
 /// `register` syntax with details: `region=R` and `port-admin=N` of the instance, `node-region=R` of the
-/// node, and `follow=yes`, `monitor=JSON`, `on-host=yes` and `host-lease=yes` of all its checks. With
-/// `agent=new` they have the notes of the lease of an agent that sends its credential.
+/// node, and `follow=yes`, `monitor=JSON`, `on-host=yes`, `host-lease=yes` and `reports-misses=yes` of all its
+/// checks. With `agent=new` they have the notes of the lease of an agent that sends its credential.
 pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registration, Box<dyn Error>> {
     let region = |args: &mut ArgumentConsumer<'_>, key| {
         let region = args.take_key(key).unwrap_or_default().into();
@@ -296,6 +296,7 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     check.alias_node = args.take_key("alias-node").map(unparsed);
     check.on_host = args.take_key("on-host") == Some("yes");
     check.host_lease = args.take_key("host-lease") == Some("yes");
+    check.agent_reports_misses = args.take_key("reports-misses") == Some("yes");
     service.proxy = super::mesh::proxy(args)?;
     service.is_mesh_native = args.take_key("native") == Some("yes");
     service.is_from_server_file = args.take_key("file") == Some("yes");

@@ -21,6 +21,7 @@ use super::{
     Dialect, Settings,
     error::Failure,
     filter::{Fields, Filter},
+    host::ConnectedHost,
     list::{JsonList, Piece, Shape},
     params::Params,
     reply::Reply,
@@ -45,6 +46,8 @@ pub(crate) struct Call {
     /// Encoding of values in the response, which depends on the mount.
     pub(crate) encoding: Encoding,
     pub(crate) peer: Option<Arc<str>>,
+    /// Present if the server wants to know which host the connection leads to.
+    pub(crate) connected_host: Option<ConnectedHost>,
     /// Link whose copy answers the request.
     pub(crate) link: Option<Arc<str>>,
 }

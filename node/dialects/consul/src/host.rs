@@ -6,14 +6,15 @@ mod timing;
 pub use crate::datacenter::{LINK_AGE, NO_COPY, NO_DATACENTER};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use http::HeaderName;
 use serde::{Deserialize, Serialize};
 use spine_core::{
-    Check, CheckId, Index, Instance, InstanceId, ServiceName, WallTime, access::Mode, codec::content_hash,
+    Check, CheckId, Index, Instance, InstanceId, NodeName, ServiceName, WallTime, access::Mode,
+    codec::content_hash,
 };
 use spine_registry::pace::{self, Pace};
 
@@ -33,6 +34,10 @@ pub struct ErrorCode {
     /// True if the same request may succeed later.
     pub retry: bool,
 }
+
+/// Host whose agent is at the other end of a connection. A server adds it to the extensions of a request, and a call of
+/// the agent sets it.
+pub type ConnectedHost = Arc<OnceLock<NodeName>>;
 
 /// Paths of the calls that only agents make.
 pub mod path {
@@ -121,6 +126,8 @@ pub struct HostRegistration {
     pub lease: GoDuration,
     /// True if the machine has rebooted since its last registration.
     pub rebooted: bool,
+    /// True if the agent reports when a short TTL check misses a report. Those before release 0.7.0 don't.
+    pub reports_misses: bool,
     /// Problems for `spine doctor`.
     pub problems: Vec<String>,
 }
@@ -133,6 +140,10 @@ pub struct LeaseRenewal {
     pub problems: Vec<String>,
     /// Rows whose repeats the agent wants to answer. Agents before release 0.6.0 answer none.
     pub timing: Option<TimingRequest>,
+    /// As in the [`HostRegistration`].
+    pub reports_misses: bool,
+    /// True for the last renewal of an agent that stops in order.
+    pub stopping: bool,
 }
 
 /// Result of a probe that an agent has run.

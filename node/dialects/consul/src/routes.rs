@@ -309,6 +309,7 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         ignored: Arc::default(),
         encoding,
         peer: client_address::of(&parts.extensions),
+        connected_host: parts.extensions.get().cloned(),
         link,
     };
     // A snapshot is longer than all other bodies, and is read while it arrives.

@@ -35,6 +35,7 @@ use super::{
     clients::gate::{Admission, ConnectionPermit, PortGate, Refusal, Reserves},
     corked::Corked,
     handshakes::Handshakes,
+    host_contact::{AgentConnections, ClientSocket},
     large_head::ExplainedSocket,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     paced::{Paced, Turn},
@@ -96,6 +97,7 @@ pub(super) struct BoundPort {
     pub(super) gate: PortGate,
     pub(super) unsent: Arc<UnsentResponses>,
     pub(super) handshakes: Handshakes,
+    pub(super) agents: Arc<AgentConnections>,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -104,6 +106,8 @@ struct Client {
     router: PortRouter,
     permit: Arc<ConnectionPermit>,
     handshakes: Handshakes,
+    /// `None` on a port that agents don't use.
+    socket: Option<Arc<ClientSocket>>,
     refusals: Arc<RefusalLog>,
     metrics: Arc<Metrics>,
 }
@@ -156,10 +160,12 @@ impl BoundPort {
             let metrics = self.metrics.clone();
             let watcher = graceful.watcher();
             let server = server.clone();
+            let descriptor = accepted.descriptor.filter(|_| protocol == Protocol::Http1);
             let client = Client {
                 router: self.router.clone(),
                 permit: permit.clone(),
                 handshakes: self.handshakes.clone(),
+                socket: descriptor.map(|descriptor| ClientSocket::new(descriptor, self.agents.clone())),
                 refusals: refusals.clone(),
                 metrics: metrics.clone(),
             };
@@ -233,7 +239,7 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     backlog: Arc<Backlog>,
 ) {
-    let Client { router, permit, handshakes, refusals, metrics } = client;
+    let Client { router, permit, handshakes, socket, refusals, metrics } = client;
     let peer = accepted.peer;
     let stream = tokio::select! {
         biased;
@@ -275,6 +281,9 @@ async fn connection(
     let of_calls = turn.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         add_address(request.extensions_mut(), peer, etcd.as_ref());
+        if let Some(socket) = &socket {
+            socket.offer_to(&mut request);
+        }
         let client = router.count(protocol, &request).unwrap_or_else(|| peer.client());
         let router = refusal.clone().map_or_else(|| router.current(request.uri().path()), PortService::Left);
         let backlog = backlog.clone();

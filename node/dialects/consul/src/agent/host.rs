@@ -5,12 +5,13 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use http::StatusCode;
 use spine_core::{
-    AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind, CheckUpdate,
-    Command, Deregister, ExistingChecks, Feature, HostRows, HostView, Index, Instance, NodeDefinition,
-    NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status, Target, Thresholds, Ttl,
-    UpdateSource,
+    AGENT_STOPPED, AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey,
+    CheckKind, CheckUpdate, Command, Deregister, ExistingChecks, Feature, HostRows, HostView, Index,
+    Instance, NodeDefinition, NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status,
+    Target, Thresholds, Ttl, UpdateSource,
     access::{Access, Need, Resource},
     catalog::HostRowId,
+    health::HOST_CONTACT,
     host_lease_output,
 };
 use spine_registry::read::Read;
@@ -48,8 +49,13 @@ const KEPT: Ttl = Ttl::seconds(72 * 60 * 60);
 /// Node whose agent sends the request. Each call here authorizes the request's own credential for that node,
 /// so the header needs no other proof.
 fn agents_node(call: &Call) -> Result<NodeName, Failure> {
-    call.named_host()?
-        .ok_or_else(|| Failure::bad_request("Missing header X-Spine-Host: only host agents use this call"))
+    let missing = || Failure::bad_request("Missing header X-Spine-Host: only host agents use this call");
+    let node = call.named_host()?.ok_or_else(missing)?;
+    // A blocking query is authorized only with its answer, and a stranger must not speak for the host meanwhile.
+    if let Some(connected) = call.connected_host.as_ref().filter(|_| call.host().is_ok()) {
+        connected.get_or_init(|| node.clone());
+    }
+    Ok(node)
 }
 
 /// Registers a host, and begins or renews its lease.
@@ -70,17 +76,17 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     // An unchanged registration keeps the old deadline, but a restarted agent counts on a whole lease.
     let needs_renewal = !has_rebooted && lease_of(&call, &node).is_some();
     let renewal = lease_report(&node, &body.problems)?;
-    let shutdown = CheckKey { node: node.clone(), id: CheckId::parse(SHUTDOWN)? };
+    let mut details = CheckDetails::default();
+    details.host_lease = true;
+    details.agent_reports_misses = body.reports_misses;
     let register = Register {
-        node,
+        node: node.clone(),
         node_update: Some(definition(body)),
         service: None,
         checks: Vec::new(),
         existing: ExistingChecks::Overwrite,
         heartbeat: None,
     };
-    let mut details = CheckDetails::default();
-    details.host_lease = true;
     let registration = Registration::from(register).with_checks([(check, details)]);
     if has_rebooted {
         call.register(with_ended_lease(registration.clone())).await?;
@@ -89,12 +95,19 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     if needs_renewal {
         call.propose(Command::CheckUpdate(renewal)).await?;
     }
-    if call.unrestricted_view().ask(&OneCheck(shutdown.clone()))?.value.is_some() {
-        let removal =
-            Deregister { node: shutdown.node, target: Target::Check(shutdown.id), scope: Scope::Host };
+    remove_if_present(&call, &node, SHUTDOWN).await?;
+    remove_if_present(&call, &node, HOST_CONTACT).await?;
+    Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Removes a check that keeps a host out of lookups while it is away.
+async fn remove_if_present(call: &Call, node: &NodeName, check: &str) -> Result<(), Failure> {
+    let key = CheckKey { node: node.clone(), id: CheckId::parse(check)? };
+    if call.unrestricted_view().ask(&OneCheck(key.clone()))?.value.is_some() {
+        let removal = Deregister { node: key.node, target: Target::Check(key.id), scope: Scope::Host };
         call.propose(Command::Deregister(removal)).await?;
     }
-    Ok(Reply::empty(StatusCode::OK))
+    Ok(())
 }
 
 /// Takes the instances of a host out of lookups until it registers again. They weren't healthy when its lease ends, so
@@ -209,12 +222,15 @@ fn lease_report(node: &NodeName, problems: &[String]) -> Result<CheckUpdate, Fai
 
 /// Renews the lease of a host. If the host isn't registered any more, the error is that of an unknown check.
 /// Agents of every release register their host again at once after that error. So it also serves to store
-/// another proof, and to replace a restored node with the present one.
+/// another proof or a detail of a new feature level, and to replace a restored node with the present one.
 pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     let body: LeaseRenewal =
         if call.body.is_empty() { LeaseRenewal::default() } else { body::decode(&call)? };
-    let update = lease_report(&node, &body.problems)?;
+    let mut update = lease_report(&node, &body.problems)?;
+    if body.stopping {
+        update.output = AGENT_STOPPED.into();
+    }
     let has_timing = call.registry().rules() >= Feature::HostsTimeTheirRows.level();
     let reply = if let Some(timing) = body.timing.filter(|_| has_timing) {
         call.json(&host_timing::renew(&call, update, &timing).await?)
@@ -222,10 +238,16 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
         call.propose(Command::CheckUpdate(update)).await?;
         Reply::empty(StatusCode::OK)
     };
-    // Before that level the cluster could refuse the registration for the restored lease, or for its quota.
-    let is_restored = call.registry().rules() >= Feature::HostsKeepTheirNodes.level()
-        && lease_of(&call, &node).is_some_and(|lease| lease.is_restored_lease());
-    if is_restored || call.stored_proof(&node) != Some(call.offered_proof()) {
+    remove_if_present(&call, &node, HOST_CONTACT).await?;
+    let has = |feature: Feature| call.registry().rules() >= feature.level();
+    let is_outdated = lease_of(&call, &node).is_some_and(|lease| {
+        // Before that level the cluster could refuse the registration for the restored lease, or for its quota.
+        let is_restored = has(Feature::HostsKeepTheirNodes) && lease.is_restored_lease();
+        let lacks_detail =
+            has(Feature::AgentsReportMisses) && body.reports_misses && !lease.details.agent_reports_misses;
+        is_restored || lacks_detail
+    });
+    if is_outdated || call.stored_proof(&node) != Some(call.offered_proof()) {
         return Err(Failure::UnknownCheckId(LEASE.to_owned()));
     }
     Ok(reply)
