@@ -92,7 +92,8 @@ impl Release {
             }
             serde_json::json!([object["metadata"]["name"], object["kind"], spec])
         };
-        self.objects.iter().map(spec).collect()
+        // Release 0.4.0 lacks it.
+        self.objects.iter().filter(|object| object["metadata"]["name"] != "spine-stale").map(spec).collect()
     }
 
     fn spec(&self, kind: &str, name: &str) -> &Value {
@@ -278,6 +279,19 @@ fn the_default_values_keep_each_port_and_volume_of_release_0_4() {
         let [old, new] = [&old, &new].map(|release| release.spec(kind, name).pointer(list).unwrap());
         assert!(items(old).all(|item| items(new).any(|kept| kept == item)), "{kind} {list}: {new}");
     }
+}
+
+#[test]
+fn a_second_service_reaches_servers_without_a_quorum() {
+    let place = tempfile::tempdir().unwrap();
+    let release = Release::render(place.path(), "");
+    let [ready, stale] = ["spine", "spine-stale"].map(|name| release.spec("Service", name));
+    assert_eq!(ready.get("publishNotReadyAddresses"), None);
+    assert_eq!((&stale["publishNotReadyAddresses"], &stale["selector"]), (&true.into(), &ready["selector"]));
+    let ports: Vec<_> = items(&stale["ports"]).map(|port| text(&port["name"])).collect();
+    assert_eq!(ports, ["https", "dns-tcp", "dns-udp"]);
+    let names = items(&release.container()["env"]).find(|it| it["name"] == "SPINE_CERTIFICATE_NAMES").unwrap();
+    assert!(text(&names["value"]).contains(",spine-stale,spine-stale."), "{names}");
 }
 
 #[test]

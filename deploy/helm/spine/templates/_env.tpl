@@ -41,8 +41,11 @@ ones, so they come last and in their order. SPINE_NAME stays first, because the 
 - { name: SPINE_ADVERTISE_GRPC_ADDR, value: "$(SPINE_NAME).{{ $domain }}:8502" }
 - { name: SPINE_ADVERTISE_PEER_ADDR, value: "$(SPINE_NAME).{{ $domain }}:8300" }
 {{- if $init }}
-{{- $service := printf "%s.%s" (include "spine.name" .) .Release.Namespace }}
-{{- $names := list (include "spine.name" .) $service (print $service ".svc") (print $service ".svc." .Values.clusterDomain) }}
+{{- $names := list }}
+{{- range $name := list (include "spine.name" .) (print (include "spine.name" .) "-stale") }}
+{{- $service := printf "%s.%s" $name $.Release.Namespace }}
+{{- $names = concat $names (list $name $service (print $service ".svc") (print $service ".svc." $.Values.clusterDomain)) }}
+{{- end }}
 - { name: SPINE_ADVERTISE, value: "$(SPINE_NAME).{{ $domain }}" }
 - { name: SPINE_SERVERS, value: {{ join "," $hosts | quote }} }
 - { name: SPINE_EXPECT, value: {{ len $hosts | quote }} }

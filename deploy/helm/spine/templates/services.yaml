@@ -19,6 +19,24 @@ spec:
     - { name: dns-tcp, port: 8600 }
     - { name: dns-udp, port: 8600, protocol: UDP }
 ---
+# Without a quorum no server is ready, but DNS and stale reads still work. This address also leads to servers that are
+# restarting, so clients should use it only when the first one fails.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "spine.name" . }}-stale
+  {{- include "spine.metadata" . | nindent 2 }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "spine.selector" . | nindent 4 }}
+  ports:
+    {{- range $scheme, $port := include "spine.httpPorts" . | fromJson }}
+    - { name: {{ $scheme }}, port: {{ $port }} }
+    {{- end }}
+    - { name: dns-tcp, port: 8600 }
+    - { name: dns-udp, port: 8600, protocol: UDP }
+---
 # A name for each server. Servers must find each other before they are ready.
 apiVersion: v1
 kind: Service
