@@ -2,8 +2,8 @@
 //!
 //! | rule | bound |
 //! |---|---|
-//! | a lookup is wrong or fails | `WRONG_MAX` for each event, and more where the leases of silent hosts decide |
-//! | a lookup of Spine is wrong for longer than one of Consul | Spine's median is at most Consul's worst figure and `RESOLUTION`. Figures that leases decide are exempt |
+//! | a lookup is wrong or fails | `WRONG_MAX` for each event |
+//! | a lookup of Spine is wrong for longer than one of Consul | Spine's median is at most Consul's worst figure and `RESOLUTION`. Those of silent hosts are exempt |
 //! | a call through Envoy fails | never, or briefly where `failed_calls_max` says why |
 //!
 //! Each figure is that of the worst view. The previous release is judged only in a run without this build.
@@ -25,8 +25,6 @@ use crate::{
 /// Longest time of wrong lookups after an event: the interval and the timeout of a check, and the time to replace a
 /// server. Unoptimized servers get more.
 const WRONG_MAX: Duration = Duration::from_secs(if cfg!(debug_assertions) { 15 } else { 10 });
-/// Default lease of a host.
-const LEASE: Duration = Duration::from_secs(30);
 /// Inexactness of a figure: the callers look once a second.
 const RESOLUTION: Duration = Duration::from_secs(1);
 
@@ -68,11 +66,11 @@ impl Measure {
         views.map(|(view, wrong)| (figure(wrong), Some(*view))).max().unwrap_or_default()
     }
 
-    /// True if the lease of a host decides the figure.
-    fn awaits_lease(self, event: Event) -> bool {
+    /// True if the time in which silent hosts leave the lookups decides the figure.
+    fn awaits_silence(self, event: Event) -> bool {
         match self {
             Self::Dead | Self::DeadInsteadOfNone => matches!(event, Event::PowerLoss | Event::ZoneLoss),
-            // The leases end one by one, and the hold serves the living instances only once most have ended.
+            // The hosts leave one by one, and the hold serves the living instances only once most have left.
             Self::Missing => event == Event::HostsCutOff,
             Self::Unanswered => false,
         }
@@ -137,23 +135,22 @@ impl TruthReport {
                 )
             })
         };
-        Measure::ALL.into_iter().filter(|measure| !measure.awaits_lease(event)).filter_map(compare).collect()
+        Measure::ALL
+            .into_iter()
+            .filter(|measure| !measure.awaits_silence(event))
+            .filter_map(compare)
+            .collect()
     }
 }
 
 fn broken_bounds(record: &EventRecord) -> Vec<String> {
     let mut broken = Vec::new();
     for measure in Measure::ALL {
-        let bound = match (measure.awaits_lease(record.event), measure) {
-            (false, _) => WRONG_MAX,
-            // Each host renews its lease three times in its length.
-            (true, Measure::Missing) => LEASE / 3 + WRONG_MAX,
-            (true, _) => LEASE + WRONG_MAX,
-        };
         if let (figure, Some(view)) = measure.worst(record)
-            && figure > bound
+            && figure > WRONG_MAX
         {
-            broken.push(format!("{} for {figure:.0?} by {view}, which exceeds {bound:?}", measure.title()));
+            broken
+                .push(format!("{} for {figure:.0?} by {view}, which exceeds {WRONG_MAX:?}", measure.title()));
         }
     }
     if record.calls == 0 || record.failed_calls > failed_calls_max(record.event) {
@@ -165,8 +162,8 @@ fn broken_bounds(record: &EventRecord) -> Vec<String> {
 /// Number of calls through Envoy that may fail. Five begin in each second, one after the other.
 fn failed_calls_max(event: Event) -> u32 {
     match event {
-        // Until the lease ends, a call to a silent host waits for the caller's timeout of 2 s.
-        Event::PowerLoss | Event::ZoneLoss => 20,
+        // Until a silent host has left, a call to it waits for the caller's timeout of 2 s.
+        Event::PowerLoss | Event::ZoneLoss => 8,
         // The instances end before their agent tells the servers.
         Event::Shutdown => 5,
         // A sidecar accepts calls for its failed instance until the next check.
@@ -238,8 +235,8 @@ mod tests {
         );
         assert!(violations(Event::Crash, 18, 0, 18).contains("dead listed for 18s by DNS at an agent"));
         assert!(violations(Event::Rollout, 0, 1, 0).contains("1 of 50 calls"));
-        assert_eq!(violations(Event::PowerLoss, 30, 1, 6), "");
-        assert!(violations(Event::PowerLoss, 46, 0, 6).contains("exceeds"));
+        assert_eq!(violations(Event::PowerLoss, 9, 1, 6), "");
+        assert!(violations(Event::PowerLoss, 22, 0, 6).contains("exceeds"));
     }
 
     #[test]

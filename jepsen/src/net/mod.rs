@@ -23,7 +23,7 @@ mod switch;
 use std::{fmt, io, net::Ipv4Addr};
 
 use host::Namespace;
-pub use matrix::{Counts, Link, Matrix};
+pub use matrix::{Counts, Direction, Link, Matrix};
 pub use partition::Partition;
 use switch::Switch;
 

@@ -1,7 +1,13 @@
 //! Machines of a trial: three servers and seven hosts with agents, of Spine or of Consul.
 
-use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::Path,
+    time::Duration,
+};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use spine_testbed::{process::Process, wait};
 use tokio::runtime::{self, Runtime};
@@ -10,6 +16,7 @@ use super::record::{Registry, Trial};
 use crate::{
     access::Access,
     db,
+    net::{Direction, Link},
     site::{
         PATIENCE, SERVER_DATA, SHARED, Site,
         cluster::{self, Cluster, Failure},
@@ -122,10 +129,24 @@ impl Fleet {
 
     /// Drops all packets between two groups of machines.
     pub(super) fn cut(&self, these: &[&str], those: &[&str]) {
+        self.site.matrix().cut(self.directions(these, those));
+    }
+
+    /// Delays each packet between two servers.
+    pub(super) fn delay_servers(&self, delay: Duration) {
+        self.site.matrix().set_links(self.directions(&SERVERS, &SERVERS), Link { delay, ..Link::default() });
+    }
+
+    fn directions(&self, these: &[&str], those: &[&str]) -> BTreeSet<Direction> {
         let host = |name: &&str| self.site.place(name).host;
         let pairs =
             these.iter().map(host).flat_map(|one| those.iter().map(host).map(move |other| (one, other)));
-        self.site.matrix().cut(pairs.flat_map(|(one, other)| [(one, other), (other, one)]).collect());
+        pairs.flat_map(|(one, other)| [(one, other), (other, one)]).collect()
+    }
+
+    /// Sends a signal to the servers or agents of these machines.
+    pub(super) fn signal(&self, names: &[&str], signal: Signal) -> io::Result<()> {
+        names.iter().try_for_each(|name| self.site.process(name).signal(signal))
     }
 
     /// Drops all packets from and to these machines.

@@ -1,6 +1,12 @@
 //! One trial: starts the fleet and its instances, and plays one event after the other.
 
-use std::{fs::File, io, path::Path, thread, time::Duration};
+use std::{
+    fs::File,
+    io,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use rand::{
     RngExt, SeedableRng,
@@ -30,6 +36,8 @@ const SERVICES: [(&str, usize); 5] = [("shop", 24), ("search", 30), ("cart", 9),
 const WATCHED: Duration = Duration::from_secs(8);
 /// The same for hosts that are gone: their lease of 30 s, and the time after its end.
 const WATCHED_PAST_LEASE: Duration = Duration::from_secs(36);
+/// The same for an agent that is suspended, or has lost its server: longer than a dead host stays in the lookups.
+const WATCHED_PAST_CONTACT: Duration = Duration::from_secs(15);
 /// Shortest time for which instances that come up are watched.
 const WATCHED_AT_START: Duration = Duration::from_secs(2);
 /// Further time for which wrong lookups are watched. It exceeds the checker's bounds, so that an answer that stays wrong
@@ -152,6 +160,12 @@ impl Week {
                 self.watch(WATCHED);
                 return Ok(());
             }
+            Event::AgentPause => {
+                let hosts: Vec<_> = HOSTS.sample(&mut self.rng, 2).copied().collect();
+                self.fleet.signal(&hosts, Signal::STOP)?;
+                thread::sleep(WATCHED_PAST_CONTACT);
+                self.fleet.signal(&hosts, Signal::CONT)?;
+            }
             Event::Shutdown | Event::ZoneLoss => {
                 let zone = if self.rng.random() { &HOSTS[..3] } else { &HOSTS[3..] };
                 self.lose_hosts(zone, event == Event::Shutdown)?;
@@ -160,7 +174,16 @@ impl Week {
                 let host = HOSTS[self.rng.random_range(..HOSTS.len())];
                 self.lose_hosts(&[host], false)?;
             }
-            Event::ServerDies | Event::ServerHangs | Event::ServerCutOff => self.lose_leader(event)?,
+            Event::ServerDies | Event::ServerHangs | Event::ServerCutOff | Event::ServerLosesHosts => {
+                self.lose_leader(event)?;
+            }
+            Event::Delay => {
+                self.fleet.delay_servers(Duration::from_millis(125));
+                let chosen = self.choose("db", 1);
+                self.fail_for_a_while(&chosen, InstanceState::Stopped);
+                self.fleet.site.matrix().heal();
+            }
+            Event::Throttle => self.crash_under_throttled_servers()?,
             Event::HostsCutOff => {
                 let mut hosts = HOSTS;
                 hosts.shuffle(&mut self.rng);
@@ -258,6 +281,20 @@ impl Week {
         Ok(())
     }
 
+    fn crash_under_throttled_servers(&mut self) -> io::Result<()> {
+        let chosen = self.choose("db", 1);
+        self.instances.set(&chosen, InstanceState::Stopped);
+        let end = Instant::now() + WATCHED_PAST_CONTACT;
+        while Instant::now() < end {
+            self.fleet.signal(&SERVERS, Signal::STOP)?;
+            thread::sleep(Duration::from_millis(90));
+            self.fleet.signal(&SERVERS, Signal::CONT)?;
+            thread::sleep(Duration::from_millis(10));
+        }
+        self.instances.set(&chosen, InstanceState::Up);
+        Ok(())
+    }
+
     fn lose_leader(&mut self, event: Event) -> Result<(), Failure> {
         let leader = self.fleet.leader()?;
         self.callers
@@ -265,6 +302,10 @@ impl Week {
         match event {
             Event::ServerDies => self.fleet.site.kill(leader)?,
             Event::ServerHangs => self.fleet.site.process(leader).signal(Signal::STOP)?,
+            Event::ServerLosesHosts => {
+                self.fleet.cut(&[leader], &HOSTS);
+                thread::sleep(WATCHED_PAST_CONTACT);
+            }
             _ => self.fleet.isolate(&[leader]),
         }
         let chosen = self.choose("db", 1);

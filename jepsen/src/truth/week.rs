@@ -30,6 +30,8 @@ pub enum Event {
     Upgrade,
     /// The agents of two hosts restart
     AgentRestart,
+    /// The agents of two hosts are suspended for half of their lease
+    AgentPause,
     /// The three hosts of a zone shut down
     Shutdown,
     /// One host loses power
@@ -40,6 +42,12 @@ pub enum Event {
     ServerHangs,
     /// The leader is cut off from all machines, and then an instance crashes
     ServerCutOff,
+    /// The leader is cut off from the hosts only, and then an instance crashes
+    ServerLosesHosts,
+    /// The round trip between servers grows to 250 ms, and then an instance crashes
+    Delay,
+    /// All servers run for 10 ms in 100, and then an instance crashes
+    Throttle,
     /// The three hosts of a zone lose power
     ZoneLoss,
     /// All hosts but one are cut off from the servers

@@ -37,6 +37,8 @@ pub(crate) enum FaultKind {
     BadDisk,
     /// Jump of a node's wall clock.
     WallClock,
+    /// Latencies as between regions, on all links.
+    Delay,
 }
 
 impl FaultKind {
@@ -55,6 +57,7 @@ impl FaultKind {
             Self::SlowDisk => "slow disk",
             Self::BadDisk => "bad disk",
             Self::WallClock => "wall clock",
+            Self::Delay => "delay",
         }
     }
 }
@@ -72,6 +75,8 @@ enum ActiveFault {
     Doomed(usize),
     /// This node is down.
     Down(usize),
+    /// All messages take longer.
+    Delayed,
 }
 
 /// Number of faults so far.
@@ -102,6 +107,8 @@ impl fmt::Display for FaultCounts {
 
 /// Longest pause between two faults once a simulation is extended because too little was done.
 const RELAXED_PAUSE: Duration = Duration::from_secs(8);
+/// Longest latency of a message during a [`FaultKind::Delay`]. The mean is a fifth of it.
+const DELAYED_LATENCY_MAX: Duration = Duration::from_millis(400);
 
 /// Fault injector of a simulation.
 pub(crate) struct Faults {
@@ -111,6 +118,7 @@ pub(crate) struct Faults {
     /// rarely.
     lacking: Option<FaultKind>,
     fault_pause: Duration,
+    usual_latency_max: Duration,
     clients: Vec<String>,
     next: Duration,
     broken: Vec<(Duration, ActiveFault)>,
@@ -130,6 +138,7 @@ impl Faults {
             kinds: plan.kinds.clone(),
             lacking: None,
             fault_pause: plan.fault_pause,
+            usual_latency_max: plan.latency_max,
             clients,
             next: Duration::from_secs(2),
             broken: Vec::new(),
@@ -249,7 +258,9 @@ impl Faults {
             ActiveFault::Held(host, others) => {
                 (*host == from && others.contains(&to)) || (*host == to && others.contains(&from))
             }
-            ActiveFault::Slow(_) | ActiveFault::Doomed(_) | ActiveFault::Down(_) => false,
+            ActiveFault::Slow(_) | ActiveFault::Doomed(_) | ActiveFault::Down(_) | ActiveFault::Delayed => {
+                false
+            }
         })
     }
 
@@ -271,6 +282,7 @@ impl Faults {
                 self.cut(sim, pairs, now)
             }
             FaultKind::Stall => self.stall(sim, nodes, now),
+            FaultKind::Delay => self.delay(sim, now),
             FaultKind::SlowDisk => self.slow_down(nodes, now),
             FaultKind::BadDisk => self.spoil(nodes),
             FaultKind::WallClock => {
@@ -383,6 +395,16 @@ impl Faults {
         true
     }
 
+    fn delay(&mut self, sim: &mut Sim<'_>, now: Duration) -> bool {
+        if self.broken.iter().any(|(_, broken)| matches!(broken, ActiveFault::Delayed)) {
+            return false;
+        }
+        sim.set_max_message_latency(DELAYED_LATENCY_MAX);
+        let until = now + self.for_ms(1_000, 8_000);
+        self.broken.push((until, ActiveFault::Delayed));
+        true
+    }
+
     fn slow_down(&mut self, nodes: &[Rc<SimServer>], now: Duration) -> bool {
         if self.broken.iter().any(|(_, broken)| matches!(broken, ActiveFault::Slow(_))) {
             return false;
@@ -455,6 +477,7 @@ impl Faults {
                 }
                 self.note(now, format_args!("{host} goes on"));
             }
+            ActiveFault::Delayed => sim.set_max_message_latency(self.usual_latency_max),
             ActiveFault::Slow(number) => fleet.subject(number).machine().set_slow(false),
             ActiveFault::Doomed(number) => {
                 if !self.is_down(number) {

@@ -64,7 +64,9 @@ impl Plan {
             (Workload::Watch, 2),
             (Workload::Team, 3),
         ];
-        let kinds = FaultKind::SOMETIMES.into_iter().filter(|_| rng.one_in(3)).collect::<Vec<_>>();
+        let mut kinds = FaultKind::SOMETIMES.into_iter().filter(|_| rng.one_in(3)).collect::<Vec<_>>();
+        // Not drawn, so that the other seeds keep their plans, with the defects that they find.
+        kinds.extend((seed % 8 == 5).then_some(FaultKind::Delay));
         Self {
             seed,
             nodes: nodes.unwrap_or(drawn),

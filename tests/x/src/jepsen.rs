@@ -80,9 +80,9 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
     Stage::tool("jepsen, holders", command(workspace, &arguments))
 }
 
-/// The events of an ordinary week that take no lease to show, without a peer.
+/// Some events of an ordinary week, without a peer.
 pub(crate) fn on_truth(workspace: &Workspace) -> Stage {
-    let events = "--event=deployment_without_deregistration,hang,rollout,upgrade";
+    let events = "--event=deployment_without_deregistration,hang,rollout,upgrade,power_loss";
     with_envoy(workspace, "jepsen, truth", &["truth", "--target=spine", "--seed=1", events])
 }
 
