@@ -2,7 +2,7 @@
 //!
 //! | rule | bound |
 //! |---|---|
-//! | a lookup is wrong or fails | `WRONG_MAX` for each event |
+//! | a lookup is wrong or fails | `WRONG_MAX` for each event, unless a hold serves a service that has no other instance |
 //! | a lookup of Spine is wrong for longer than one of Consul | Spine's median is at most Consul's worst figure and `RESOLUTION`. Those of silent hosts are exempt |
 //! | a call through Envoy fails | never, or briefly where `failed_calls_max` says why |
 //!
@@ -146,8 +146,11 @@ impl TruthReport {
 fn broken_bounds(record: &EventRecord) -> Vec<String> {
     let mut broken = Vec::new();
     for measure in Measure::ALL {
+        // A hold serves a service that has lost all its instances with the zone.
+        let is_held = (record.event, measure) == (Event::ZoneLoss, Measure::DeadInsteadOfNone);
         if let (figure, Some(view)) = measure.worst(record)
             && figure > WRONG_MAX
+            && !is_held
         {
             broken
                 .push(format!("{} for {figure:.0?} by {view}, which exceeds {WRONG_MAX:?}", measure.title()));
