@@ -26,11 +26,17 @@ def lose_responses(registry: Registry, request: str, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(registry, "answer", answer)
 
 
-@pytest.mark.parametrize("lost", [REGISTER, "PUT /v1/kv/"])
-def test_a_new_instance_is_removed_again(
-    spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch, lost: str
+def test_a_key_that_cannot_be_written_does_not_stop_a_registration(
+    spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    lose_responses(registry, lost, monkeypatch)
+    lose_responses(registry, "PUT /v1/kv/", monkeypatch)
+    spine.register("identity", NEW)
+    assert spine.lookup("identity") == NEW
+    assert "its URL may be missing in its key" in caplog.text
+
+
+def test_a_new_instance_is_removed_again(spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+    lose_responses(registry, REGISTER, monkeypatch)
     with pytest.raises(Unavailable):
         spine.register("identity", NEW)
     assert (registry.services, registry.keys) == ({}, {})
@@ -116,7 +122,7 @@ def test_the_refusal_of_a_repeated_write_leaves_its_outcome_unknown(
         connect([registry.url, second.url]).get("color")
 
 
-def test_a_registration_that_cannot_be_undone_is_no_refusal(
+def test_a_refused_registration_has_written_nothing(
     spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_: object) -> tuple[int, bytes]:
@@ -124,9 +130,9 @@ def test_a_registration_that_cannot_be_undone_is_no_refusal(
         return 403, b"ACL not found"
 
     monkeypatch.setattr(registry, "_register", refuse)
-    with pytest.raises(Unavailable, match="'services/identity' was written"):
+    with pytest.raises(Forbidden):
         spine.register("identity", NEW)
-    assert "services/identity" in registry.keys
+    assert registry.keys == {}
 
 
 def test_a_deregistration_that_is_refused_halfway_names_what_it_did(

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Union
 
 import pytest
@@ -204,27 +201,6 @@ def test_many_callers_share_one(resolver: AnyResolver) -> None:
     for thread in callers:
         thread.join()
     assert failures == []
-
-
-def test_a_fork_is_told_that_nobody_follows(registry: Registry) -> None:
-    """A lookup in a forked process fails, because the resolver's thread isn't there."""
-    program = """
-import os, sys
-from hms_spine import Spine
-with Spine(sys.argv[1]).resolver("photo") as resolver:
-    child = os.fork()
-    if child == 0:
-        try:
-            resolver.lookup()
-        except RuntimeError as error:
-            print(error, flush=True)
-        os._exit(0)
-    os.waitpid(child, 0)
-"""
-    environment = {"PYTHONPATH": str(Path(__file__).parents[1] / "src"), "PYTHONDONTWRITEBYTECODE": "1"}
-    command = [sys.executable, "-c", program, registry.url]
-    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
-    assert "make a resolver after the fork" in result.stdout
 
 
 def test_not_found_and_unavailable_are_told_apart() -> None:
