@@ -159,7 +159,7 @@ fn spine_with_governance() {
         let refused = session.run(&format!("SPINE_TOKEN={grant} python other.py"));
         assert!(refused.stderr.contains("'service:write' on \"tax\""), "{}", refused.stderr);
         registry.refuses_key(&grant, "services/tax");
-        // With the key alone, the registration fails and takes the key back.
+        // With the key alone, the registration fails and writes no key.
         let with_key = registry.grant(&[&rights[..], &["key:services/tax"]].concat());
         let refused = session.run(&format!("SPINE_TOKEN={with_key} python other.py"));
         assert!(refused.stderr.contains("lacks permission 'service:write' on \"tax\""), "{}", refused.stderr);

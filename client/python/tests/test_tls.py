@@ -73,6 +73,17 @@ def test_certificates_are_given_in_the_environment(
     assert "services/identity" in secure.keys
 
 
+def test_a_replaced_certificate_needs_no_new_client(
+    connect: Connect, secure: Registry, certificates: dict[str, str], tmp_path: Path
+) -> None:
+    ca, client = shutil.copy(certificates["other"], tmp_path / "ca.pem"), certificates["client"]
+    spine = connect(secure.url, ca_file=str(ca), client_cert=client, client_key=key_of(client))
+    with pytest.raises(Unavailable, match="certificate verify failed"):
+        spine.get("color")
+    Path(shutil.copy(certificates["server"], tmp_path / "new.pem")).replace(ca)
+    assert spine.get("color") is None
+
+
 def test_unusable_files_are_named_at_once(connect: Connect, certificates: dict[str, str]) -> None:
     with pytest.raises(ValueError, match="/absent/ca.pem"):
         connect("https://localhost:8501", ca_file="/absent/ca.pem")

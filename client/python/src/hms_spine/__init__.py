@@ -13,13 +13,16 @@ Modules without I/O, which both clients share:
 - `breaker`: the circuit breaker of one instance
 - `service`: the known instances of one service, with their circuit breakers
 - `watch`, `_queries`: the blocking queries of resolvers and watches, and the pauses between them
+- `_follow`: the steps of a resolver
+- `_calls`: the rules of calls by a service's name, for the modules `httpx` and `requests`
 - `servers`: the order in which the registry's servers are asked
 
 Both also share the modules that read the environment and small files: `settings`, `context`, `tls`, `credential` and
 `text_file`.
 
 Modules with connections: `transport`, `resolver`, `serving`, `lock` and `core`. They exist twice: here for threads, and
-under `aio`.
+under `aio`. They share `_pool` for kept connections, `_process` for forks, `_group` and `_sigterm` for the processes
+of an instance, and `_log`.
 
 Every name without an underscore stays in later releases, so a new internal one begins with an underscore.
 """

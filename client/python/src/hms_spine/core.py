@@ -88,7 +88,7 @@ class Spine:
         relative to the other instances (default 1; 0: no calls). `check`: the registry requests `url + check_path`
         every `check_interval` seconds, and `lookup` doesn't return the instance while this check fails.
 
-        A call that fails undoes its writes, as far as a server still answers. An earlier registration stays.
+        A call that fails removes a new instance again, as far as a server still answers. An earlier registration stays.
         """
         registration = Registration(name, url, id, version, weight, check, REMOVED_AFTER, check_path, check_interval)
         self._transport.run(operations.register(registration))
@@ -107,14 +107,15 @@ class Spine:
     ) -> Serving:
         """Registers an instance for the length of a `with` block, and deregisters it at the end.
 
-        A thread repeats the registration. Therefore a registry that lost its data gets the instance back. Without a
-        `check`, the repeated registrations are the heartbeat: if they stop, a registry that gives services a time to
-        live removes the instance.
+        Processes of one machine with the same instance form a group: only the last one that leaves deregisters it.
+        SIGTERM makes a process leave first, and then has its usual effect.
+
+        A thread repeats the registration, and keeps a weight that was set from outside. Without a `check`, it reports
+        to a TTL check, and a killed instance is removed after about 30 s.
 
         If the registry is unavailable at the start, the block runs, and the instance is registered as soon as possible.
-        If the registry refuses the registration, the `with` statement raises `SpineError`.
+        If the registry refuses the registration, the `with` statement raises `SpineError`. Later failures are logged.
         """
-
         registration = Registration(
             name, url, id, version, weight, check, REPEATED_REMOVED_AFTER, check_path, check_interval
         )
@@ -130,8 +131,8 @@ class Spine:
         Sends a request to the registry each time. Raises `CircuitOpen` if there are instances and none passes its
         checks, `NotFound` if there are none, and its subclass `Hidden` if the token may not see them.
 
-        `datacenter`: the name of a linked cluster, whose instances are used in the place of this one's. No split applies
-        to them. Raises `Unavailable` if there is no such link, or no copy of its services.
+        `datacenter`: the name of a linked cluster, whose instances are used in the place of this one's. No split
+        applies to them. Raises `Unavailable` if there is no such link, or no copy of its services.
         """
         return self._transport.run(operations.lookup(name, version, datacenter))
 

@@ -25,6 +25,9 @@ REMOVED_AFTER = "72h"
 #: The same if the process repeats its registration. Shorter, because the process registers again when it is back.
 REPEATED_REMOVED_AFTER = "10m"
 
+# Check of a process that reports instead of being checked. It outlasts one lost report, and is removed after 30 s.
+_REPORT_CHECK = {"TTL": "20s", "Status": "passing", "DeregisterCriticalServiceAfter": "10s"}
+
 
 @dataclass(frozen=True)
 class Check:
@@ -96,6 +99,8 @@ class Registration:
     removed_after: str = REMOVED_AFTER
     check_path: str = CHECK_PATH
     check_interval: float = CHECK_INTERVAL
+    #: True if a process repeats it. Without `check`, that process then reports to a TTL check.
+    is_repeated: bool = False
 
     def __post_init__(self) -> None:
         """Removes slashes at the end of the URL, so that they don't create another instance."""
@@ -137,6 +142,9 @@ class Registration:
                 "Status": "passing",
                 "DeregisterCriticalServiceAfter": self.removed_after,
             }
+        elif self.is_repeated:
+            # The ID that the registry gives the other check, so that each replaces the other.
+            body["Checks"] = [{"CheckID": f"service:{body['ID']}", **_REPORT_CHECK}]
         return body
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Generic
 from urllib.parse import quote
 
+from ._log import TroubleLog as _TroubleLog
 from ._queries import Queries
 from .exceptions import Conflict, Hidden, SpineError, Unavailable
 from .message import Answer, Operation, Request, T
@@ -70,6 +71,7 @@ class KeyWatch(Generic[T]):
         """Starts before the first state. `request` reads the keys, and `decode` its response."""
         self._queries = Queries(request)
         self._decode = decode
+        self._log = _TroubleLog(f"watch {request.path}")
         # Empty before the first state. A list, because `None` is a state, too.
         self._last: list[T] = []
 
@@ -83,11 +85,13 @@ class KeyWatch(Generic[T]):
             delay = self._queries.pause(now) if self._last else 0.0
             try:
                 answer = yield replace(self._queries.ask(now + delay), delay=delay)
-            except Unavailable:
+            except Unavailable as error:
                 if not self._last:
                     raise
                 self._queries.failed()
+                self._log.failed(error)
                 continue
+            self._log.succeeded()
             state = self._decode(answer)
             self._queries.advance(answer)
             if [state] != self._last:

@@ -46,7 +46,8 @@ def locked(transport: Transport, place: Place, timeout: float | None) -> Iterato
             lines.append(Line())
             threading.Thread(target=run, args=(duty, lines[-1]), name=f"hms_spine: {place.name}", daemon=True).start()
         yield Lock(place, fence, ended)
-        place.check()
+        if os.getpid() == owner_pid:
+            place.check()
     finally:
         # In a forked worker, the lock and the connections belong to the parent process.
         if os.getpid() == owner_pid:

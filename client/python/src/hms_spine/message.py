@@ -37,6 +37,10 @@ class Request:
     delay: float = 0.0
     #: Seconds to wait for the response of one server, if that must be less than the client's timeout.
     timeout: float | None = None
+    #: True for a write whose repetition can't be refused, so that a slow server is left as soon as for a read.
+    is_idempotent: bool = False
+    #: True for a read that takes the state of one server, if none has a leader.
+    may_be_stale: bool = False
 
     def after(self, index: int, wait: float) -> Request:
         """Returns this request as a blocking query for changes after `index`. With 0, it is answered at once."""
@@ -72,6 +76,8 @@ class Answer:
     is_repeat: bool = False
     #: Seconds since the copy of a linked cluster was last current, if it is from one whose link is down.
     link_age: int = 0
+    #: True if no server had a leader, and this is the state of one of them.
+    is_stale: bool = False
 
     @property
     def is_filtered(self) -> bool:
@@ -100,3 +106,21 @@ class Answer:
         if self.status >= 300:
             raise SpineError(f"the registry refused: {self.status} {self.text()}")
         return self
+
+
+def _changing(operation: Operation[T], **changes: Any) -> Operation[T]:
+    """Returns the same operation, with these fields replaced in each of its requests."""
+    try:
+        request = next(operation)
+        while True:
+            try:
+                answer = yield replace(request, **changes)
+            except SpineError as error:
+                request = operation.throw(error)
+            else:
+                request = operation.send(answer)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    finally:
+        operation.close()

@@ -1,8 +1,9 @@
 """Operations of the client, and the requests of each.
 
 An instance is registered in two places. In the catalog it has a check and a weight. The key `services/NAME` contains
-its plain URL, for programs that only read this key. `lookup` asks the catalog. It falls back to the key for services
-that other programs registered only there.
+its plain URL, for programs that only read this key. Nothing removes the key of a killed instance, so its flags mark it
+as a copy. `lookup` asks the catalog. It falls back to a key without the mark, which another program has written, and to
+a marked one only if the token may not see the catalog.
 """
 
 from __future__ import annotations
@@ -10,57 +11,87 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
 
 from . import keys, split
+from ._log import LOGGER as _LOGGER
 from .balancer import choose, not_found, of_version, passing, sharing
-from .exceptions import Conflict, Forbidden, SpineError, Unavailable
+from .exceptions import Forbidden, SpineError, Unavailable
 from .instance import Instance, Registration
-from .message import Answer, Operation, Request, Visibility
+from .message import Answer, Operation, Request, Visibility, _changing
 
 # isort: split
-# Names that this module had in release 0.4.0.
+# Names that this module had in earlier releases.
+from .exceptions import Conflict as Conflict
 from .exceptions import NotFound as NotFound
 
 # Attempts at a compare-and-set of the key `services/NAME`, which other clients may change at the same time.
 _CAS_ATTEMPTS_MAX = 5
 
+# Flags of a key `services/NAME` that accompanies a registration: "spine" in ASCII.
+_COPY_FLAGS = 0x7370696E65
+
+# Seconds for which a registration waits for each server to write its key.
+_KEY_TIMEOUT = 2.0
+_KEY_REQUEST = {"timeout": _KEY_TIMEOUT, "is_idempotent": True}
+
 
 def register(registration: Registration) -> Operation[None]:
-    """Writes the URL of an instance to the key, and registers it in the catalog. Undoes both after a failure.
-
-    The key comes first, because its old value can be put back. An earlier registration can't be read completely.
-    """
-    body, key = registration.body(), _key(registration.name)
-    before, is_written = None, False
+    """Registers an instance in the catalog, and writes its URL to the key. A key that can't be written is no error."""
+    body = registration.body()
+    yield from _register_instance(registration.name, body)
+    yield from _report(body)
     try:
+        yield from _changing(keys.put(_key(registration.name), registration.url, flags=_COPY_FLAGS), **_KEY_REQUEST)
+    except Forbidden:
         # Lookups ask the catalog first, so the right to the service is enough.
-        with suppress(Forbidden):
-            before = yield from keys.get(key)
-            yield from keys.put(key, registration.url)
-            is_written = True
-        yield from _register_instance(registration.name, body)
+        pass
     except SpineError as error:
-        try:
-            # After a conflict, the key has the value of another client.
-            with suppress(Conflict):
-                yield from _restore_key(key, registration.url.encode(), before)
-        except SpineError as failure:
-            if is_written:
-                raise Unavailable(f"{error}; key {key!r} was written, and may not be restored: {failure}") from error
-        raise
+        _LOGGER.warning("%r is registered, but its URL may be missing in its key: %s", registration.name, error)
 
 
 def repeat(registration: Registration) -> Operation[None]:
-    """Repeats a registration. Writes the key only if it doesn't exist.
+    """Repeats a registration, with the weight that the instance has now. Writes the key only if it doesn't exist.
 
     Otherwise, several instances of one service would overwrite the key in turn, again and again.
     """
-    (yield _put("/v1/agent/service/register", registration.body())).done()
-    with suppress(Forbidden):
-        if (yield from _read_key(registration.name)) is None:
-            (yield Request("PUT", _key_path(registration.name), {"cas": "0"}, registration.url.encode())).done()
+    body = registration.body()
+    try:
+        listed = yield from _listed(body["ID"])
+    except Unavailable:
+        # An agent without servers still takes the report. A registration could undo a drain.
+        yield from _report(body)
+        raise
+    if listed is not None and "Weights" in listed:
+        body["Weights"] = listed["Weights"]
+    (yield _put("/v1/agent/service/register", body)).done()
+    yield from _report(body)
+    with suppress(SpineError):
+        yield from _changing(_create_key(registration), **_KEY_REQUEST)
+
+
+def _leave(registration: Registration) -> Operation[None]:
+    """Deregisters the instance of a process that stops, by the call that an agent stores during an outage."""
+    id = registration.body()["ID"]
+    if registration.id:
+        with suppress(SpineError):
+            listed = yield from _changing(_listed(id), timeout=_KEY_TIMEOUT)
+            if listed is not None and (listed.get("Meta") or {}).get("url") != registration.url:
+                # A successor at another URL has taken the ID.
+                return
+    answer = yield Request("PUT", "/v1/agent/service/deregister/" + quote(id, safe=""), is_idempotent=True)
+    if answer.status != 404:
+        answer.done()
+
+
+def _leave_key(registration: Registration) -> Operation[None]:
+    """Removes the URL of an instance that has left from the key."""
+    remaining = instances_in((yield replace(health(registration.name), timeout=_KEY_TIMEOUT)))
+    # An agent's list may still have the instance.
+    others = [instance for instance in remaining if instance.url != registration.url]
+    yield from _changing(_release_key(registration.name, registration.url, others), timeout=_KEY_TIMEOUT)
 
 
 def deregister(name: str, url: str | None = None) -> Operation[None]:
@@ -87,6 +118,10 @@ def deregister(name: str, url: str | None = None) -> Operation[None]:
 
 def lookup(name: str, version: str | None = None, datacenter: str | None = None) -> Operation[str]:
     """Returns the URL of an instance of `name` that passes its checks, chosen at random by weight."""
+    return (yield from _changing(_lookup(name, version, datacenter), may_be_stale=True))
+
+
+def _lookup(name: str, version: str | None, datacenter: str | None) -> Operation[str]:
     answer = yield health(name, datacenter=datacenter)
     instances = instances_in(answer)
     # Keys and splits are this cluster's, and say nothing about another one.
@@ -120,8 +155,9 @@ def instances_in(answer: Answer) -> list[Instance]:
 def _register_instance(name: str, body: dict[str, Any]) -> Operation[None]:
     """Registers an instance in the catalog. Removes it if the outcome is unknown, unless it may have existed before."""
     is_new = False
-    with suppress(Forbidden):
-        answer = yield health(name)
+    # An agent without servers may have no list, and still stores the registration.
+    with suppress(Forbidden, Unavailable):
+        answer = yield replace(health(name), timeout=_KEY_TIMEOUT)
         is_new = all(instance.id != body["ID"] for instance in instances_in(answer)) and not answer.is_filtered
     try:
         (yield _put("/v1/agent/service/register", body)).done()
@@ -132,26 +168,38 @@ def _register_instance(name: str, body: dict[str, Any]) -> Operation[None]:
         raise
 
 
-def _restore_key(key: str, written: bytes, before: keys.Entry | None) -> Operation[None]:
-    """Undoes the write of a key, unless another client has written it since."""
-    now = yield from keys.get(key)
-    if now is None or now == before or now.value != written:
-        return
-    if before is None:
-        yield from keys.delete(key, now.index)
-    else:
-        yield from keys.put(key, before.value, now.index, before.flags)
+def _listed(id: str) -> Operation[dict[str, Any] | None]:
+    """Returns an instance as the agent or the servers have it; `None` if it is missing, or hidden from the token."""
+    answer = yield Request("GET", "/v1/agent/service/" + quote(id, safe=""))
+    listed = answer.json() if answer.status == 200 else None
+    return listed if isinstance(listed, dict) else None
+
+
+def _report(body: dict[str, Any]) -> Operation[None]:
+    """Reports to the TTL check of a registration, if it has one. A registration leaves an existing check as it is."""
+    for check in body.get("Checks", ()):
+        answer = yield Request("PUT", "/v1/agent/check/pass/" + quote(check["CheckID"], safe=""), is_idempotent=True)
+        # Somebody has just removed the instance. The next repeat brings it back.
+        if answer.status != 404:
+            answer.done()
+
+
+def _create_key(registration: Registration) -> Operation[None]:
+    key = _key(registration.name)
+    if (yield from keys.get(key)) is None:
+        yield from keys.put(key, registration.url, expected=0, flags=_COPY_FLAGS)
 
 
 def _lookup_key(name: str, visibility: Visibility) -> Operation[str]:
     try:
-        entry = yield from _read_key(name)
+        entry = yield from keys.get(_key(name))
     except Forbidden:
         if visibility is not Visibility.FILTERED:
             raise
         # The right that is missing first is the one to the instances.
         entry = None
-    url = entry and entry[0]
+    is_leftover = entry is not None and entry.flags == _COPY_FLAGS and visibility is Visibility.ALL
+    url = None if entry is None or is_leftover else _decode_url(entry.value)
     if not url:
         raise not_found(name, None, visibility)
     return url
@@ -174,7 +222,8 @@ def _release_key(name: str, url: str | None, remaining: Sequence[Instance]) -> O
             return
         cas = {"cas": str(entry[1])}
         if remaining:
-            response = yield Request("PUT", _key_path(name), cas, remaining[0].url.encode())
+            marked = {**cas, "flags": str(_COPY_FLAGS)}
+            response = yield Request("PUT", _key_path(name), marked, remaining[0].url.encode())
         else:
             response = yield Request("DELETE", _key_path(name), cas)
         if response.done().json() is True:
@@ -189,7 +238,7 @@ def _read_key(name: str) -> Operation[tuple[str | None, int] | None]:
 
 
 def _put(path: str, body: dict[str, Any]) -> Request:
-    return Request("PUT", path, body=json.dumps(body).encode())
+    return Request("PUT", path, body=json.dumps(body).encode(), is_idempotent=True)
 
 
 def _key(name: str) -> str:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import re
 import threading
 import time
@@ -21,6 +22,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from . import keys
+from ._process import PerProcess as _PerProcess
 from .exceptions import Forbidden, LockBusy, LockLost, SpineError, Unavailable
 from .message import Answer, Operation, Request
 
@@ -75,13 +77,15 @@ class Place:
         self._detached_index: int | None = None
         self._loss: str | None = None
         # Makes a loss final: no renewal gets between the reading of the clock and the verdict.
-        self._lock = threading.Lock()
+        self._locks = _PerProcess(threading.Lock)
+        self._owner_pid: int | None = None
 
     def acquire(self, timeout: float | None) -> Operation[int]:
         """Enters the queue, and waits until this place is the first. Returns the fencing number.
 
         Raises `LockBusy` after `timeout` seconds. After any exception, the caller must run `release`.
         """
+        self._owner_pid = os.getpid()
         give_up_at = math.inf if timeout is None else self._clock() + timeout
         yield from self._enter()
         delay = 0.0
@@ -134,6 +138,10 @@ class Place:
         """Raises `LockLost` if the place is lost."""
         if not self.remaining():
             raise LockLost(f"the lock {self.name!r} is lost, and another client may hold it: {self._loss}")
+
+    @property
+    def _lock(self) -> threading.Lock:
+        return self._locks.get()
 
     @property
     def _key(self) -> str:
@@ -230,6 +238,9 @@ class Place:
         return replace(Request("GET", keys.path(key)).after(index, wait), timeout=self._step)
 
     def _remaining(self) -> float:
+        if self._owner_pid not in (None, os.getpid()):
+            # A child wouldn't learn that its parent has released the lock.
+            self._loss = "it belongs to the process that took it, and this one was forked from that"
         left = self._renewed_at + self._trusted_for - self._clock()
         if left <= 0 and self._loss is None:
             self._loss = f"no renewal has succeeded for {self._trusted_for:g} s"

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
-import os
 import threading
 import time
+import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from types import TracebackType
 
 from . import split
+from ._follow import REFRESH_TIME_MAX as _REFRESH_TIME_MAX
+from ._follow import Following as _Following
+from ._process import PerProcess as _PerProcess
 from .breaker import BreakerPolicy
-from .exceptions import SpineError, trouble_of
+from .exceptions import SpineError
 from .instance import Instance
 from .service import Service
 from .transport import CONNECT_TIMEOUT, Cut, Line, Transport
-from .watch import SplitWatch, Watch
+from .watch import SplitWatch
+
+# isort: split
+# Names that this module had in release 0.6.0. The aliases export them for type checkers.
+from .exceptions import trouble_of as trouble_of  # noqa: PLC0414
+from .watch import Watch as Watch  # noqa: PLC0414
+
+# Seconds for which a new resolver waits for each server. Its program may be importing a module.
+_FIRST_READ_MAX = 1.0
 
 
 class Resolver:
@@ -24,25 +36,19 @@ class Resolver:
     A thread keeps the cache up to date with blocking queries, so `lookup` sends no request. While no registry server
     can be reached, the last known instances remain in use. The circuit breakers count the calls made through `call`.
 
-    May be shared by threads, but not by processes: create it after a fork. It uses a thread and a connection until
-    `close`, or until the end of its `with` block. Once the instances differ in their versions, it uses a second pair
-    for the split of the service.
+    May be shared by threads, and survives a fork. It reads its first list when it is made. Each process starts its own
+    thread at its first use, which ends with `close`, with the `with` block, or when the resolver is dropped. Once the
+    instances differ in their versions, a second thread follows the split of the service.
     """
 
     def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy, datacenter: str | None = None) -> None:
-        """Creates a resolver, and starts to follow `name`. Called by `Spine.resolver`."""
-        self._transport = transport
-        self._service = Service(name, breaker)
-        self._datacenter = datacenter
-        self._connection = Line()
-        self._owner_pid = os.getpid()
-        # Set after the first response or error of the registry.
-        self._has_result = threading.Event()
-        self._stop_requested = threading.Event()
-        self._split_connection = Line()
-        self._split_thread: threading.Thread | None = None
-        self._thread = threading.Thread(target=self._follow, name=f"hms_spine: {name}", daemon=True)
-        self._thread.start()
+        """Creates a resolver, and reads the instances of `name`. Called by `Spine.resolver`."""
+        service = self._service = Service(name, breaker)
+        self._is_closed = False
+        # They don't refer to the resolver, so that it can be dropped.
+        self._followers = _PerProcess(lambda: _Follower(transport, service, datacenter))
+        weakref.finalize(self, _stop, self._followers).atexit = False
+        _read_first_list(transport, service, datacenter)
 
     def lookup(self, *, version: str | None = None) -> str:
         """Returns the URL of an instance that passes its checks and whose circuit breaker isn't open.
@@ -56,8 +62,8 @@ class Resolver:
     def call(self, *, version: str | None = None) -> Iterator[str]:
         """Chooses an instance for a `with` block that calls its URL. Raises the same exceptions as `lookup`.
 
-        An exception that leaves the block counts as a failed call. Raise one for error responses too, for example with
-        `raise_for_status` of an HTTP package.
+        An exception that leaves the block counts as a failed call, unless it has a status of 4xx. Raise one for error
+        responses, for example with `raise_for_status` of an HTTP package.
         """
         with self._loaded_service().call(version) as url:
             yield url
@@ -76,66 +82,126 @@ class Resolver:
 
     def close(self) -> None:
         """Stops the updates. The last known instances are kept."""
-        self._stop_requested.set()
-        self._connection.cut()
-        self._split_connection.cut()
-        # `cut` can't end an attempt to connect, so the thread may need this long.
-        self._thread.join(2 * CONNECT_TIMEOUT)
-        if self._split_thread is not None:
-            self._split_thread.join(2 * CONNECT_TIMEOUT)
+        self._is_closed = True
+        if follower := self._followers.peek():
+            follower.stop()
+            follower.join()
 
     def __enter__(self) -> Resolver:
+        if not self._is_closed:
+            self._followers.get().start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.close()
 
     def _loaded_service(self) -> Service:
-        if os.getpid() != self._owner_pid:
-            raise RuntimeError("this resolver's thread stayed in the parent process: make a resolver after the fork")
-        self._has_result.wait()
+        if not self._is_closed:
+            self._followers.get().wait_for_result()
         return self._service
 
+
+def _read_first_list(transport: Transport, service: Service, datacenter: str | None) -> None:
+    """Gives a resolver something for an outage before its first use. No thread runs, so the program may fork next."""
+    following = _Following(service, datacenter)
+    try:
+        answer = transport.request(replace(following.ask(), timeout=_FIRST_READ_MAX))
+        instances = following.decode(answer)
+        if following.needs_split(instances):
+            with suppress(SpineError):
+                shares = transport.request(replace(split.request(service.name), timeout=_FIRST_READ_MAX))
+                service.learn_shares(split.shares_in(service.name, shares))
+        following.learn(answer, instances)
+    except Exception as error:
+        # The thread logs it, if it lasts until the first use.
+        service.lost(trouble_of(error))
+
+
+def _stop(followers: _PerProcess[_Follower]) -> None:
+    if follower := followers.peek():
+        follower.stop()
+
+
+class _Follower:
+    """Threads that keep a service up to date in one process."""
+
+    def __init__(self, transport: Transport, service: Service, datacenter: str | None) -> None:
+        self._transport = transport
+        self._service = service
+        self._following = _Following(service, datacenter)
+        self._line, self._split_line = Line(), Line()
+        # Set after the first response or error of the registry.
+        self._has_result = threading.Event()
+        # Taken by the first caller of `start`, and never released.
+        self._is_started = threading.Lock()
+        self._threads: list[threading.Thread] = []
+
+    def start(self) -> None:
+        if self._is_started.acquire(blocking=False):
+            try:
+                self._spawn(threading.Thread(target=self._follow, name=f"hms_spine: {self._service.name}"))
+            except BaseException:
+                self._is_started.release()
+                raise
+
+    def wait_for_result(self) -> None:
+        if not self._has_result.is_set():
+            self.start()
+            self._has_result.wait(_REFRESH_TIME_MAX if self._service._has_list else None)
+            self._has_result.set()
+
+    def stop(self) -> None:
+        self._line.cut()
+        self._split_line.cut()
+
+    def join(self) -> None:
+        for thread in self._threads:
+            # `cut` can't end an attempt to connect, so a thread may need this long.
+            thread.join(2 * CONNECT_TIMEOUT)
+
+    def _spawn(self, thread: threading.Thread) -> None:
+        thread.daemon = True
+        thread.start()
+        self._threads.append(thread)
+
     def _follow(self) -> None:
-        watch = Watch(self._service.name, self._datacenter)
+        follows_split = False
         try:
-            while not self._stop_requested.is_set():
+            while True:
                 try:
-                    response = self._transport.request(watch.ask(time.monotonic()), self._connection)
-                    instances = watch.answered(response)
-                    if self._split_thread is None and not self._datacenter and split.could_matter(instances):
+                    answer = self._transport.request(self._following.ask(), self._line)
+                    instances = self._following.decode(answer)
+                    if not follows_split and self._following.needs_split(instances):
                         self._begin_to_follow_split()
-                    self._service.learn(instances, response.visibility, response.link_age)
+                        follows_split = True
+                    self._following.learn(answer, instances)
                 except Cut:
-                    break
+                    raise
                 except Exception as error:
-                    # Includes unexpected exceptions: `trouble` reports them, and the thread tries again.
-                    watch.failed()
-                    self._service.lost(trouble_of(error))
+                    self._following.failed(error)
                 self._has_result.set()
-                self._stop_requested.wait(watch.pause(time.monotonic()))
-        finally:
+                self._line.pause(self._following.pause())
+        except Cut:
             self._has_result.set()
 
     def _begin_to_follow_split(self) -> None:
         has_result = threading.Event()
         name = f"hms_spine: split of {self._service.name}"
-        thread = threading.Thread(target=self._follow_split, args=[has_result], name=name, daemon=True)
-        thread.start()
-        self._split_thread = thread
+        self._spawn(threading.Thread(target=self._follow_split, args=[has_result], name=name))
         has_result.wait(split.FIRST_READ_MAX)
 
     def _follow_split(self, has_result: threading.Event) -> None:
         watch = SplitWatch(self._service.name)
-        while not self._stop_requested.is_set():
-            try:
-                response = self._transport.request(watch.ask(time.monotonic()), self._split_connection)
-                self._service.learn_shares(watch.answered(response))
-            except Cut:
-                break
-            except Exception:
-                # The last shares remain in use. The other thread reports an outage.
-                watch.failed()
-            finally:
-                has_result.set()
-            self._stop_requested.wait(watch.pause(time.monotonic()))
+        with suppress(Cut):
+            while True:
+                try:
+                    response = self._transport.request(watch.ask(time.monotonic()), self._split_line)
+                    self._service.learn_shares(watch.answered(response))
+                except Cut:
+                    raise
+                except Exception:
+                    # The last shares remain in use. The other thread reports an outage.
+                    watch.failed()
+                finally:
+                    has_result.set()
+                self._split_line.pause(watch.pause(time.monotonic()))

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import http.client
 import re
 import socket
 import ssl
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from ._log import TroubleLog as _TroubleLog
 from .exceptions import Unavailable
 from .message import Answer, Request, Visibility
 from .tls import TlsFiles
@@ -29,6 +33,16 @@ _ERRORS_BEFORE_SENDING = (ConnectionRefusedError, socket.gaierror, ssl.SSLCertVe
 # Largest delay that a server adds to the wait time of a blocking query, as a fraction of it. The delay is random, so
 # that not all queries end at the same time.
 _WAIT_JITTER = 1 / 16
+
+# Seconds after which a server counts as silent, if there is another one to ask. It gets the client's whole timeout once
+# all others have failed.
+_SILENT_AFTER = 1.0
+# Seconds for which a silent server is asked last.
+_SILENCE_LASTS = 10.0
+# Longest wait of a blocking query if there are several servers. Only its end shows that its server hangs.
+_WAIT_MAX = 3.0
+
+_TIMEOUTS = (TimeoutError, socket.timeout, asyncio.TimeoutError)
 
 
 @dataclass(frozen=True)
@@ -55,6 +69,20 @@ class Server:
         return cls(url, secure, parts.hostname, port, parts.path.rstrip("/"), tls)
 
 
+class _Attempt(NamedTuple):
+    """Request as it is sent to one server."""
+
+    server: Server
+    request: Request
+    #: Seconds for the connection, and for the response apart from the request's wait.
+    patience: float
+
+    @property
+    def timeout(self) -> float:
+        """Seconds to wait for the response."""
+        return self.patience + self.request.wait * (1 + _WAIT_JITTER)
+
+
 class Servers:
     """All servers of a client. The one that answered last is asked first."""
 
@@ -69,8 +97,11 @@ class Servers:
         self._servers = [Server.parse(url.rstrip("/"), tls) for url in urls]
         if any(server.secure for server in self._servers):
             tls.check()
+        self._urls = [server.url for server in self._servers]
         self._timeout = timeout
         self._preferred_index = 0
+        self._silent_until: dict[Server, float] = {}
+        self._freshness = _TroubleLog("read from a server that has a leader")
 
     def round(self, *, writes: bool = True) -> Round:
         """Returns the attempts for one request: each server once, beginning with the one that answered last."""
@@ -80,11 +111,17 @@ class Servers:
     def prefer(self, server: Server) -> None:
         """Makes this server the first one to be asked."""
         self._preferred_index = self._servers.index(server)
+        self._silent_until.pop(server, None)
 
     def timeout(self, request: Request) -> float:
         """Returns the seconds to wait for the response of one server."""
-        timeout = self._timeout if request.timeout is None else min(self._timeout, request.timeout)
-        return timeout + request.wait * (1 + _WAIT_JITTER)
+        return self._patience(request) + request.wait * (1 + _WAIT_JITTER)
+
+    def _patience(self, request: Request) -> float:
+        return self._timeout if request.timeout is None else min(self._timeout, request.timeout)
+
+    def _is_silent(self, server: Server) -> bool:
+        return time.monotonic() < self._silent_until.get(server, 0.0)
 
 
 class Round:
@@ -101,9 +138,40 @@ class Round:
         self._order = turns
         self._failures: list[str] = []
         self._may_be_applied = False
+        self._timed_out: set[Server] = set()
+        self._without_leader: list[Server] = []
 
     def __iter__(self) -> Iterator[Server]:
         return iter(self._order)
+
+    def _attempts(self, request: Request) -> Iterator[_Attempt]:
+        """Yields the attempts. Each must be settled, or recorded as failed, before the next one is taken."""
+        patience, has_choice = self._servers._patience(request), len(self._order) > 1
+        if has_choice:
+            request = replace(request, wait=min(request.wait, _WAIT_MAX))
+        is_brief = has_choice and (request.method == "GET" or request.is_idempotent) and _SILENT_AFTER < patience
+        first_patience = _SILENT_AFTER if is_brief else patience
+        silent = [server for server in self._order if has_choice and self._servers._is_silent(server)]
+        heard = [server for server in self._order if server not in silent]
+        yield from (_Attempt(server, request, first_patience) for server in heard)
+        if request.may_be_stale:
+            stale = replace(request, query={**request.query, "stale": "true"})
+            # A server that has just lost its quorum waits for a leader, and seems to be silent.
+            order = [*self._without_leader, *(server for server in self._order if server in self._timed_out), *silent]
+            yield from (_Attempt(server, stale, min(patience, _SILENT_AFTER)) for server in order)
+        hurried = [server for server in heard if is_brief and server in self._timed_out]
+        yield from (_Attempt(server, request, patience) for server in [*silent, *hurried])
+
+    def _settle(self, attempt: _Attempt, answer: Answer) -> Answer | None:
+        """Like `settle`, and marks the response to a request that was made stale."""
+        settled = self.settle(attempt.server, answer)
+        if settled is None or not attempt.request.may_be_stale:
+            return settled
+        if "stale" not in attempt.request.query:
+            self._servers._freshness.succeeded()
+            return settled
+        self._servers._freshness.failed(Unavailable(f"lookups use the state of {attempt.server.url}, which may be old"))
+        return replace(settled, is_stale=True)
 
     def settle(self, server: Server, answer: Answer) -> Answer | None:
         """Returns the final response, or `None` if the next server must be asked."""
@@ -112,6 +180,8 @@ class Round:
             raise Unavailable(f"{problem}; see `spine link list`")
         if answer.status in _STATUSES_TO_RETRY:
             self._failures.append(f"{server.url}: {answer.status} {answer.text()[:200]}")
+            if answer.status == 500:
+                self._without_leader.append(server)
             self._may_be_applied |= answer.status != 429 and answer.text() != "No cluster leader"
             return None
         self._servers.prefer(server)
@@ -125,10 +195,18 @@ class Round:
         """Records that this server didn't respond."""
         self._failures.append(f"{server.url}: {_describe(server, error)}")
         self._may_be_applied |= not isinstance(error, _ERRORS_BEFORE_SENDING)
+        if isinstance(error, _TIMEOUTS):
+            self._timed_out.add(server)
+            self._servers._silent_until[server] = time.monotonic() + _SILENCE_LASTS
+
+    def _was_closed(self) -> None:
+        """Records that a kept connection ended without a response. Its server may have read the request first."""
+        self._may_be_applied = True
 
     def unavailable(self) -> Unavailable:
         """Creates the exception for the case that all servers failed. Its text contains the error of each."""
-        return Unavailable("no registry server could answer, try again or check the URLs: " + "; ".join(self._failures))
+        failures = "; ".join(dict.fromkeys(self._failures))
+        return Unavailable(f"no registry server could answer, try again or check the URLs: {failures}")
 
 
 def answer_of(response: http.client.HTTPResponse, body: bytes, *, has_token: bool) -> Answer:

@@ -5,13 +5,18 @@ Pure except for a lock. The I/O is in `Resolver`, which exists for threads and f
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
+from enum import Enum, auto
 from typing import NoReturn
 
 from . import split
+from ._log import LOGGER as _LOGGER
+from ._process import PerProcess as _PerProcess
 from .balancer import choose, of_version, passing, sharing
 from .breaker import Breaker, BreakerPolicy
 from .exceptions import CircuitOpen, NonePasses, SpineError, Unavailable
@@ -26,6 +31,28 @@ from .operations import instances_in as instances_in
 from .watch import Queries as Queries
 from .watch import Watch as Watch
 
+# Seconds for which a call must have run, so that its cancellation counts as a timeout.
+_TIMEOUT_MIN = 0.05
+
+
+class _Verdict(Enum):
+    """Meaning of a call for the breaker of its instance."""
+
+    SUCCESS = auto()
+    FAILURE = auto()
+    #: The call says nothing about the instance.
+    NONE = auto()
+
+
+@dataclass(frozen=True)
+class _Call:
+    """Call that has begun."""
+
+    url: str
+    breaker: Breaker
+    period: int
+    began: float
+
 
 class Service:
     """Instances of one service, and their circuit breakers. May be shared by threads."""
@@ -37,8 +64,8 @@ class Service:
         self.name = name
         self._policy = policy
         self._clock = clock
-        # Held only for short computations, never during I/O.
-        self._lock = threading.Lock()
+        # Held only for short computations, never during I/O. `Lock` is looked up late, because gevent may replace it.
+        self._locks = _PerProcess(lambda: threading.Lock())
         self._instances: tuple[Instance, ...] | None = None
         self._breakers: dict[tuple[str, str, str], Breaker] = {}
         self._trouble: SpineError | None = None
@@ -58,8 +85,8 @@ class Service:
                 is_back = key in failing and instance.passing
                 known = None if is_back else self._breakers.get(key)
                 breakers[key] = known or Breaker(self._policy)
-            self._instances = tuple(instances)
-            self._breakers = breakers
+            # In one step, so that a fork sees both or neither.
+            self._instances, self._breakers = tuple(instances), breakers
             self._visibility = visibility
             self._trouble = Unavailable(f"the link is down: its copy is {link_age} s old") if link_age else None
             self._sharing = None
@@ -103,27 +130,54 @@ class Service:
     def call(self, version: str | None = None) -> Iterator[str]:
         """Chooses an instance for a `with` block, and reports the result of the block to its breaker.
 
-        An instance whose breaker awaits a probe is chosen first. An `Exception` counts as a failure of the instance.
-        Other exceptions, such as those of a cancelled task or Ctrl-C, count neither as a failure nor as a success.
+        An instance whose breaker awaits a probe is chosen first. An `Exception` counts as a failure of the instance,
+        unless it has a status of 4xx. So does a timeout that cancels the call. Ctrl-C counts as neither.
         """
-        with self._lock:
-            healthy = self._healthy(version)
-            now = self._clock()
-            instance = self._awaiting_probe(healthy, now) or self._choose_closed(healthy) or self._raise_open()
-            breaker = self._breakers[_key(instance)]
-            period = breaker.begin(now)
+        call = self._begin(version)
         try:
-            yield instance.url
-        except Exception:
-            with self._lock:
-                breaker.failed(period, self._clock())
+            yield call.url
+        except BaseException as error:
+            self._end(call, self._judge(call, error))
             raise
-        except BaseException:
-            with self._lock:
-                breaker.abandoned(period, self._clock())
-            raise
+        self._end(call, _Verdict.SUCCESS)
+
+    @property
+    def _lock(self) -> threading.Lock:
+        return self._locks.get()
+
+    @property
+    def _has_list(self) -> bool:
+        return self._instances is not None
+
+    def _begin(self, version: str | None, accepts: Callable[[str], bool] = lambda _: True) -> _Call:
+        """Chooses an instance whose URL `accepts` allows. The caller must pass the call to `_end`."""
         with self._lock:
-            breaker.succeeded(period)
+            healthy, now = self._healthy(version), self._clock()
+            probe = self._awaiting_probe([instance for instance in healthy if accepts(instance.url)], now)
+            instance = probe or self._choose_closed(healthy, accepts) or self._raise_open()
+            breaker = self._breakers[_key(instance)]
+            return _Call(instance.url, breaker, breaker.begin(now), now)
+
+    def _end(self, call: _Call, verdict: _Verdict) -> None:
+        with self._lock:
+            was_closed = call.breaker.is_closed
+            if verdict is _Verdict.SUCCESS:
+                call.breaker.succeeded(call.period)
+            elif verdict is _Verdict.FAILURE:
+                call.breaker.failed(call.period, self._clock())
+            else:
+                call.breaker.abandoned(call.period, self._clock())
+            is_closed = call.breaker.is_closed
+        if was_closed and not is_closed:
+            _LOGGER.warning("%r at %s gets no calls until it works again: its last ones failed", self.name, call.url)
+        elif is_closed and not was_closed:
+            _LOGGER.info("%r at %s gets calls again", self.name, call.url)
+
+    def _judge(self, call: _Call, error: BaseException) -> _Verdict:
+        if isinstance(error, Exception):
+            return _Verdict.SUCCESS if _is_callers_fault(error) else _Verdict.FAILURE
+        has_hung = _may_be_timeout(error) and self._clock() - call.began >= _TIMEOUT_MIN
+        return _Verdict.FAILURE if has_hung else _Verdict.NONE
 
     def _known_instances(self) -> tuple[Instance, ...]:
         if self._instances is None:
@@ -143,9 +197,11 @@ class Service:
         """Returns the first instance whose breaker awaits a probe, regardless of its weight."""
         return next((instance for instance in healthy if self._breakers[_key(instance)].awaits_probe(now)), None)
 
-    def _choose_closed(self, healthy: Sequence[Instance]) -> Instance | None:
+    def _choose_closed(
+        self, healthy: Sequence[Instance], accepts: Callable[[str], bool] = lambda _: True
+    ) -> Instance | None:
         """Chooses an instance by weight among those with a closed breaker."""
-        closed = [instance for instance in sharing(healthy) if self._breakers[_key(instance)].is_closed]
+        closed = [each for each in sharing(healthy) if self._breakers[_key(each)].is_closed and accepts(each.url)]
         return choose(closed) if closed else None
 
     def _raise_open(self) -> NoReturn:
@@ -155,3 +211,19 @@ class Service:
 def _key(instance: Instance) -> tuple[str, str, str]:
     # Includes the URL, so that an instance gets a new breaker if its URL changes.
     return (instance.node, instance.id, instance.url)
+
+
+def _is_callers_fault(error: Exception) -> bool:
+    """True for the exception of httpx, requests, aiohttp or urllib for a status of 4xx. Its instance has answered."""
+    holders = (getattr(error, "response", None), error)
+    statuses = (getattr(holder, name, None) for holder in holders for name in ("status_code", "status"))
+    status = next((status for status in statuses if isinstance(status, int)), 0)
+    return 400 <= status < 500
+
+
+def _may_be_timeout(error: BaseException) -> bool:
+    """True for the exceptions by which asyncio, anyio and gevent end a block that takes too long."""
+    if isinstance(error, asyncio.CancelledError):
+        # `asyncio.timeout` gives no reason. anyio gives one, also when a web framework's own client has disconnected.
+        return not error.args or "deadline" in str(error)
+    return type(error).__name__ == "Timeout"

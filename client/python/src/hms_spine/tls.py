@@ -11,7 +11,7 @@ from dataclasses import dataclass
 class TlsFiles:
     """Files with certificates, in PEM form.
 
-    They are read for each connection, so a replaced file is used without a restart.
+    A replaced file is read again before the next request, so it needs no restart.
     """
 
     #: CAs that sign the certificates of the servers. `None`: the CAs of this machine.

@@ -85,7 +85,7 @@ class Spine:
     ) -> Serving:
         """Registers an instance for the length of an `async with` block, and deregisters it at the end.
 
-        A task repeats the registration while the block runs.
+        A thread repeats the registration while the block runs, and its event loop does.
         """
         registration = Registration(
             name, url, id, version, weight, check, REPEATED_REMOVED_AFTER, check_path, check_interval

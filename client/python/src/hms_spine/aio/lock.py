@@ -10,6 +10,9 @@ from contextlib import asynccontextmanager
 from ..place import Held, Place
 from .transport import Transport
 
+# An event loop keeps only weak references to its tasks.
+_RELEASING: set[asyncio.Task[None]] = set()
+
 
 class Lock(Held):
     """Lock that this client has acquired. A task renews it, so the block must not keep the event loop from running."""
@@ -35,13 +38,20 @@ async def locked(transport: Transport, place: Place, timeout: float | None) -> A
         fence = await transport.run(place.acquire(timeout))
         renewing = asyncio.get_running_loop().create_task(_hold(transport, place))
         yield Lock(place, fence, renewing)
-        place.check()
+        if os.getpid() == owner_pid:
+            place.check()
     finally:
         # In a forked worker, the lock belongs to the parent process.
         if os.getpid() == owner_pid:
             if renewing is not None:
                 renewing.cancel()
-            await transport.run(place.release())
+            # anyio cancels each further `await` of a cancelled task. The next holder would wait for the whole TTL.
+            releasing = asyncio.ensure_future(transport.run(place.release()))
+            _RELEASING.add(releasing)
+            releasing.add_done_callback(_RELEASING.discard)
+            # The task starts later, and the lock must not count as held meanwhile.
+            place._lose("it was released")
+            await asyncio.shield(releasing)
 
 
 async def _hold(transport: Transport, place: Place) -> None:

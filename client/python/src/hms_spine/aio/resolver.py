@@ -4,17 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import time
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 
 from .. import split
+from .._follow import REFRESH_TIME_MAX as _REFRESH_TIME_MAX
+from .._follow import Following as _Following
+from .._process import PerProcess as _PerProcess
 from ..breaker import BreakerPolicy
-from ..exceptions import SpineError, trouble_of
+from ..exceptions import SpineError
 from ..instance import Instance
 from ..service import Service
-from ..watch import SplitWatch, Watch
+from ..watch import SplitWatch
 from .transport import Transport
+
+# isort: split
+# Names that this module had in release 0.6.0. The aliases export them for type checkers.
+from ..exceptions import trouble_of as trouble_of  # noqa: PLC0414
+from ..watch import Watch as Watch  # noqa: PLC0414
 
 
 class Resolver:
@@ -23,7 +32,8 @@ class Resolver:
     A task keeps the cache up to date with blocking queries, so `lookup` sends no request. While no registry server can
     be reached, the last known instances remain in use. The circuit breakers count the calls made through `call`.
 
-    The task starts at the first use, in the event loop that runs then. It ends with `close` or the `async with` block.
+    The task starts at the first use in each process, in the event loop that runs then. It ends with `close`, with the
+    `async with` block, or when the resolver is dropped.
     """
 
     def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy, datacenter: str | None = None) -> None:
@@ -31,7 +41,9 @@ class Resolver:
         self._transport = transport
         self._service = Service(name, breaker)
         self._datacenter = datacenter
-        self._follower: _Follower | None = None
+        # Empty, or the one follower of this process.
+        self._followers = _PerProcess(list[_Follower])
+        weakref.finalize(self, _cancel, self._followers).atexit = False
 
     async def lookup(self, *, version: str | None = None) -> str:
         """Returns the URL of an instance that passes its checks and whose circuit breaker isn't open.
@@ -45,8 +57,8 @@ class Resolver:
     async def call(self, *, version: str | None = None) -> AsyncIterator[str]:
         """Chooses an instance for an `async with` block that calls its URL. Raises the same exceptions as `lookup`.
 
-        An exception that leaves the block counts as a failed call. Raise one for error responses too, for example with
-        `raise_for_status` of an HTTP package.
+        An exception that leaves the block counts as a failed call, unless it has a status of 4xx. So does a timeout
+        around the block. Raise an exception for error responses, for example with `raise_for_status`.
         """
         with (await self._loaded_service()).call(version) as url:
             yield url
@@ -65,8 +77,8 @@ class Resolver:
 
     async def close(self) -> None:
         """Stops the updates. The last known instances are kept, and the next use starts the updates again."""
-        if self._follower is not None:
-            follower, self._follower = self._follower, None
+        if followers := self._followers.get():
+            follower = followers.pop()
             follower.task.cancel()
             with suppress(asyncio.CancelledError):
                 await follower.task
@@ -81,14 +93,30 @@ class Resolver:
         await self.close()
 
     async def _loaded_service(self) -> Service:
-        await self._running_follower().has_result.wait()
+        has_result = self._running_follower().has_result
+        if not has_result.is_set():
+            limit = asyncio.get_running_loop().call_later(_REFRESH_TIME_MAX, self._use_older_list, has_result)
+            await has_result.wait()
+            limit.cancel()
         return self._service
 
+    def _use_older_list(self, has_result: asyncio.Event) -> None:
+        if self._service._has_list:
+            has_result.set()
+
     def _running_follower(self) -> _Follower:
+        followers = self._followers.get()
         # The end of an event loop also ends its tasks. The next event loop needs a new one.
-        if self._follower is None or self._follower.task.done():
-            self._follower = _Follower(self._transport, self._service, self._datacenter)
-        return self._follower
+        if not followers or followers[0].task.done() or followers[0].task.get_loop().is_closed():
+            followers[:] = [_Follower(self._transport, self._service, self._datacenter)]
+        return followers[0]
+
+
+def _cancel(followers: _PerProcess[list[_Follower]]) -> None:
+    for follower in followers.peek() or ():
+        # Its event loop may be closed.
+        with suppress(RuntimeError):
+            follower.task.get_loop().call_soon_threadsafe(follower.task.cancel)
 
 
 class _Follower:
@@ -100,24 +128,22 @@ class _Follower:
         self.task = asyncio.get_running_loop().create_task(self._run(transport, service, datacenter))
 
     async def _run(self, transport: Transport, service: Service, datacenter: str | None) -> None:
-        watch = Watch(service.name, datacenter)
+        following = _Following(service, datacenter)
         split_task: asyncio.Task[None] | None = None
         try:
             while True:
                 try:
-                    response = await transport.request(watch.ask(time.monotonic()))
-                    instances = watch.answered(response)
-                    if split_task is None and not datacenter and split.could_matter(instances):
+                    answer = await transport.request(following.ask())
+                    instances = following.decode(answer)
+                    if split_task is None and following.needs_split(instances):
                         has_split = asyncio.get_running_loop().create_future()
                         split_task = asyncio.ensure_future(_follow_split(transport, service, has_split))
                         await asyncio.wait([has_split], timeout=split.FIRST_READ_MAX)
-                    service.learn(instances, response.visibility, response.link_age)
+                    following.learn(answer, instances)
                 except Exception as error:
-                    # Includes unexpected exceptions: `trouble` reports them, and the task tries again.
-                    watch.failed()
-                    service.lost(trouble_of(error))
+                    following.failed(error)
                 self.has_result.set()
-                await asyncio.sleep(watch.pause(time.monotonic()))
+                await asyncio.sleep(following.pause())
         finally:
             self.has_result.set()
             if split_task is not None:

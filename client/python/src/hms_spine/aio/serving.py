@@ -3,61 +3,64 @@
 from __future__ import annotations
 
 import asyncio
-import os
-from contextlib import suppress
+import threading
+from concurrent.futures import Future
 from types import TracebackType
+from typing import Any
 
-from .. import operations
-from ..exceptions import SpineError, Unavailable
+from .. import serving as _threaded
 from ..instance import Registration
-from ..serving import Rhythm
+from ..transport import Transport as _ThreadedTransport
 from .transport import Transport
+
+# isort: split
+# Names that this module had in release 0.6.0. The aliases export them for type checkers.
+from .. import operations as operations  # noqa: PLC0414
+from ..exceptions import SpineError as SpineError  # noqa: PLC0414
+from ..exceptions import Unavailable as Unavailable  # noqa: PLC0414
+from ..serving import Rhythm as Rhythm  # noqa: PLC0414
+
+# Seconds for which a repeat waits for the event loop.
+_LOOP_WAIT = 1.0
 
 
 class Serving:
-    """Asynchronous context manager that registers an instance, repeats the registration, and deregisters at the end."""
+    """Asynchronous context manager that keeps an instance registered, as `hms_spine.serving.Serving` does.
+
+    It uses the same thread, because a signal handler and a cancelled task can't wait for the event loop.
+    """
 
     def __init__(self, transport: Transport, registration: Registration) -> None:
         """Creates the context manager. Called by `Spine.serving`."""
-        self._transport = transport
-        self._registration = registration
-        self._schedule = Rhythm()
-        self._owner_pid = os.getpid()
-        self._repeating: tuple[asyncio.Event, asyncio.Task[None]] | None = None
+        self._serving = _threaded.Serving(_ThreadedTransport(transport._servers, transport._credential), registration)
 
     async def __aenter__(self) -> Serving:
+        loop = asyncio.get_running_loop()
+        member = self._serving._begin(lambda: _is_running(loop))
         try:
-            await self._transport.run(operations.register(self._registration))
-        except Unavailable:
-            # The service can start without the registry. The task registers it later.
-            self._schedule.failed()
-        stop_requested = asyncio.Event()
-        self._repeating = (stop_requested, asyncio.get_running_loop().create_task(self._repeat(stop_requested)))
+            await _wait(member.registered, _threaded._START_TIME_MAX)
+            member.check_start()
+        except BaseException:
+            self._serving._end()
+            raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
-        if os.getpid() != self._owner_pid:
-            # This is a forked worker. The instance belongs to the parent process, which still serves.
-            return
-        if self._repeating is not None:
-            stop_requested, task = self._repeating
-            stop_requested.set()
-            # The task isn't cancelled: a registration under way could then arrive after the deregistration.
-            await task
-        # An unavailable registry removes the instance later, because its check fails or its registrations stop.
-        with suppress(SpineError):
-            await self._transport.run(operations.deregister(self._registration.name, self._registration.url))
+        if member := self._serving._end():
+            await _wait(member.left, _threaded._STOP_TIME_MAX)
 
-    async def _repeat(self, stop_requested: asyncio.Event) -> None:
-        while not stop_requested.is_set():
-            with suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(stop_requested.wait(), self._schedule.pause)
-                break
-            try:
-                await self._transport.run(operations.repeat(self._registration))
-                self._schedule.repeated()
-            except Exception:
-                # Includes unexpected exceptions: if the task ended, the registry would remove a running instance.
-                self._schedule.failed()
+
+async def _wait(future: Future[Any], seconds: float) -> None:
+    await asyncio.wait([asyncio.wrap_future(future)], timeout=seconds)
+
+
+def _is_running(loop: asyncio.AbstractEventLoop) -> bool:
+    """False if the event loop hangs. Its process serves nobody then, and must not keep the instance alive."""
+    has_run = threading.Event()
+    try:
+        loop.call_soon_threadsafe(has_run.set)
+    except RuntimeError:
+        return False
+    return has_run.wait(_LOOP_WAIT)

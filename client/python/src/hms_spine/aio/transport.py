@@ -1,6 +1,6 @@
-"""HTTP over asyncio's streams. `http.client` parses the responses.
+"""HTTP for tasks. `http.client` parses the heads of the responses.
 
-`hms_spine.transport` contains the limits, and the reasons for using neither an HTTP package nor kept connections.
+`hms_spine.transport` contains the limits, and the reasons for using no HTTP package.
 """
 
 from __future__ import annotations
@@ -8,32 +8,38 @@ from __future__ import annotations
 import asyncio
 import http.client
 import io
+import re
 import socket
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import cast
 
 from .. import transport as bounds
+from .._pool import Pool as _Pool
+from .._process import PerProcess as _PerProcess
 from ..credential import TOKEN_HEADER, Credential
 from ..exceptions import SpineError
 from ..message import Answer, Operation, Request, T
-from ..servers import Server, Servers, answer_of
-from ..transport import CONNECT_TIMEOUT, HEADERS, too_long
+from ..servers import Round as _Round
+from ..servers import Server, Servers, _Attempt, answer_of
+from ..transport import _CLOSED, CONNECT_TIMEOUT, HEADERS, too_long
+from ._connection import Connection as _Connection
 
 # isort: split
 # Names that this module had in release 0.4.0.
 from ..servers import index_of as index_of
 
 _HEAD_BYTES_MAX = 64 * 1024
-_READ_BYTES = 64 * 1024
 
 
 class Transport:
-    """Sends requests for tasks. Belongs to no event loop, because each request opens its own connection."""
+    """Sends requests for tasks. Belongs to no event loop."""
 
     def __init__(self, servers: Servers, credential: Credential = Credential()) -> None:
         """Creates a transport to these servers."""
         self._servers = servers
         self._credential = credential
+        self._pool = _PerProcess(_Pool[_Connection])
 
     async def run(self, operation: Operation[T]) -> T:
         """Sends all requests of an operation, and returns its result."""
@@ -55,31 +61,46 @@ class Transport:
     async def request(self, request: Request) -> Answer:
         """Returns the first usable response. Closes the connection if the task is cancelled."""
         await asyncio.sleep(request.delay)
-        timeout = self._servers.timeout(request)
         headers = {**HEADERS, **self._credential.headers()}
         attempts = self._servers.round(writes=request.method != "GET")
-        for server in attempts:
+        for attempt in attempts._attempts(request):
             try:
-                response = await _send(server, request, headers, timeout)
-            except (OSError, EOFError, http.client.HTTPException, asyncio.TimeoutError) as error:
-                attempts.failed(server, error)
+                response = await self._send(attempt, attempts, headers)
+            except (OSError, http.client.HTTPException, asyncio.TimeoutError) as error:
+                attempts.failed(attempt.server, error)
                 continue
-            if answer := attempts.settle(server, response):
+            if answer := attempts._settle(attempt, response):
                 return answer
         raise attempts.unavailable()
 
+    async def _send(self, attempt: _Attempt, attempts: _Round, headers: Mapping[str, str]) -> Answer:
+        pool, server = self._pool.get(), attempt.server
+        tls = pool.tls_for(server)
 
-async def _send(server: Server, request: Request, headers: Mapping[str, str], timeout: float) -> Answer:
-    tls = server.tls.context() if server.secure else None
-    name = server.tls.server_name if server.secure else None
-    connecting = asyncio.open_connection(server.host, server.port, ssl=tls, server_hostname=name, limit=_HEAD_BYTES_MAX)
-    reader, writer = await _within(CONNECT_TIMEOUT, connecting, discard=lambda streams: streams[1].close())
-    try:
-        writer.write(_encode(server, request, headers))
-        return await _within(timeout, _read_response(server, reader, TOKEN_HEADER in headers))
-    finally:
-        # No data is left to send, so there is no need to wait until the connection is closed.
-        writer.close()
+        async def exchange(connection: _Connection) -> Answer:
+            is_kept = False
+            try:
+                # A server refuses a body that is too large without reading it. Its response has the reason.
+                with suppress(BrokenPipeError, ConnectionResetError):
+                    await connection.send(_encode(server, attempt.request, headers))
+                response = _parse(await _read_head(connection))
+                body = await _read_body(server, connection, response)
+                is_kept = not response.will_close and not connection.received
+                return answer_of(response, body, has_token=TOKEN_HEADER in headers)
+            finally:
+                if is_kept:
+                    pool.give_back(server, tls, connection)
+                else:
+                    connection.close()
+
+        if (kept := pool.take(server, tls)) is not None:
+            try:
+                return await _within(attempt.timeout, exchange(kept))
+            except _CLOSED:
+                attempts._was_closed()
+        opening = _Connection.open(server, tls)
+        new = await _within(min(CONNECT_TIMEOUT, attempt.patience), opening, discard=_Connection.close)
+        return await _within(attempt.timeout, exchange(new))
 
 
 async def _within(seconds: float, work: Awaitable[T], discard: Callable[[T], None] = lambda _: None) -> T:
@@ -109,33 +130,52 @@ def _encode(server: Server, request: Request, common: Mapping[str, str]) -> byte
     return "\r\n".join([*lines, "", ""]).encode("ascii") + body
 
 
-async def _read_response(server: Server, reader: asyncio.StreamReader, has_token: bool) -> Answer:
-    try:
-        head = await reader.readuntil(b"\r\n\r\n")
-    except asyncio.IncompleteReadError as error:
-        # Raises what the client for threads raises if these bytes aren't the beginning of a response.
-        _parse(error.partial)
-        raise
-    except asyncio.LimitOverrunError as error:
-        raise http.client.HTTPException(f"the response headers are longer than {_HEAD_BYTES_MAX} bytes") from error
-    response = _parse(head)
+async def _read_head(connection: _Connection) -> bytes:
+    """Returns the status line and the headers of a response."""
+    while (end := connection.received.find(b"\r\n\r\n", 0, _HEAD_BYTES_MAX)) < 0:
+        if len(connection.received) > _HEAD_BYTES_MAX:
+            raise http.client.HTTPException(f"the response headers are longer than {_HEAD_BYTES_MAX} bytes")
+        if not await connection.receive():
+            # Raises what the client for threads raises if these bytes aren't the beginning of a response.
+            _parse(bytes(connection.received))
+            raise http.client.IncompleteRead(bytes(connection.received))
+    return connection.take(end + 4)
+
+
+async def _read_body(server: Server, connection: _Connection, response: http.client.HTTPResponse) -> bytes:
+    async def read(length: int, before: int = 0) -> bytes:
+        if before + length > bounds.ANSWER_BYTES_MAX:
+            raise too_long(server)
+        while len(connection.received) < length:
+            if not await connection.receive():
+                raise http.client.IncompleteRead(bytes(connection.received), length - len(connection.received))
+        return connection.take(length)
+
+    if response.chunked:
+        body = bytearray()
+        while length := _chunk_length(await _read_line(connection)):
+            body += (await read(length + 2, len(body)))[:-2]
+        # An empty line ends the body, unless a trailer comes first.
+        response.will_close |= bool((await _read_line(connection)).strip())
+        return bytes(body)
     if response.length is not None:
-        if response.length > bounds.ANSWER_BYTES_MAX:
-            raise too_long(server)
-        body = await reader.readexactly(response.length)
-    else:
-        # The body is chunked or has no length. It ends with the connection: every request sends `Connection: close`.
-        body = _parse(head + await _read_to_end(server, reader)).read()
-    return answer_of(response, body, has_token=has_token)
+        return await read(response.length)
+    while len(connection.received) <= bounds.ANSWER_BYTES_MAX and await connection.receive():
+        pass
+    return await read(len(connection.received))
 
 
-async def _read_to_end(server: Server, reader: asyncio.StreamReader) -> bytes:
-    content = bytearray()
-    while data := await reader.read(_READ_BYTES):
-        content += data
-        if len(content) > bounds.ANSWER_BYTES_MAX:
-            raise too_long(server)
-    return bytes(content)
+async def _read_line(connection: _Connection) -> bytes:
+    while (end := connection.received.find(b"\n")) < 0:
+        if len(connection.received) > _HEAD_BYTES_MAX or not await connection.receive():
+            raise http.client.IncompleteRead(bytes(connection.received))
+    return connection.take(end + 1)
+
+
+def _chunk_length(line: bytes) -> int:
+    if (digits := re.match(rb"[0-9a-fA-F]{1,16}\b", line)) is None:
+        raise http.client.HTTPException("a chunk of the response has no length")
+    return int(digits[0], 16)
 
 
 def _parse(received: bytes) -> http.client.HTTPResponse:
