@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 
 import httpx
 import uvicorn
 from fastapi import FastAPI, Request, Response
 from fastapi.responses import JSONResponse
 from hms_spine import BreakerPolicy, CircuitOpen, NotFound, Unavailable, aio
+from hms_spine.httpx import AsyncTransport
 
 #: First part of the path, and the service that gets its requests.
 ROUTES = {"email": "email-svc", "photo": "photo-svc"}
@@ -24,18 +25,12 @@ BREAKER = BreakerPolicy(failures=3, rest=2.0)
 
 
 def gateway() -> FastAPI:
-    """Creates the application. Its resolvers cache the instances, so that no request waits for the registry."""
-    spine = aio.Spine()
-    kiosks = {route: spine.resolver(name, breaker=BREAKER) for route, name in ROUTES.items()}
-    # No connection is kept, because a kiosk may stop at any time and close it.
-    client = httpx.AsyncClient(timeout=5.0, limits=httpx.Limits(max_keepalive_connections=0), trust_env=False)
+    """Creates the application. Its transport caches the instances, so that no request waits for the registry."""
+    client = httpx.AsyncClient(transport=AsyncTransport(aio.Spine(), ROUTES.values(), breaker=BREAKER), timeout=5.0)
 
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-        async with AsyncExitStack() as stack:
-            await stack.enter_async_context(client)
-            for kiosk in kiosks.values():
-                await stack.enter_async_context(kiosk)
+        async with client:
             yield
 
     app = FastAPI(title="gateway", lifespan=lifespan)
@@ -46,11 +41,10 @@ def gateway() -> FastAPI:
 
     @app.post("/{route}/{path:path}")
     async def pass_on(route: str, path: str, request: Request) -> Response:
-        if route not in kiosks:
+        if route not in ROUTES:
             return JSONResponse({"error": f"no kiosk {route!r}: choose one of {list(ROUTES)}"}, status_code=404)
         try:
-            async with kiosks[route].call() as url:
-                response = await client.post(f"{url}/{path}", content=await request.body())
+            response = await client.post(f"http://{ROUTES[route]}/{path}", content=await request.body())
         except (CircuitOpen, NotFound, Unavailable, httpx.TransportError) as error:
             reason = f"{type(error).__name__}: {error}"
             return JSONResponse({"error": f"{ROUTES[route]} is closed: {reason}"}, status_code=503)

@@ -1,7 +1,7 @@
 """Kiosk: a small service that is registered while it runs.
 
-It repeats its registration every 10 s. It deregisters itself when it is stopped. If it is killed, it no longer repeats
-its registration, and the registry removes it (`spine dev` after 30 s).
+It repeats its registration every 10 s. It deregisters itself when it is stopped. If it is killed, it no longer reports
+to its TTL check, and the registry removes it after 30 s.
 """
 
 from __future__ import annotations
