@@ -21,13 +21,14 @@ from hms_spine.requests import mount
 
 from . import bridge
 from .registry import Registry
+from .wait import until
 
 #: Sends a request with a method, a URL and a body, and returns the response of either package.
 Send = Callable[..., Any]
 
 
 class Echo(ThreadingHTTPServer):
-    """Instance that records its requests. The last part of a path is its status, `hang`, `drop` or `moved`."""
+    """Instance that records its requests. The last part of a path is its status, `hang`, `stall`, `drop` or `moved`."""
 
     def __init__(self) -> None:
         self.requests: list[tuple[str, dict[str, str], bytes]] = []
@@ -41,9 +42,14 @@ class Echo(ThreadingHTTPServer):
                 wish = self.path.partition("?")[0].rpartition("/")[2]
                 if wish == "hang":
                     echo.is_closing.wait()
+                elif wish == "stall":
+                    self.send_response(200)
+                    self.send_header("Content-Length", "1")
+                    self.end_headers()
+                    echo.is_closing.wait()
                 elif wish != "drop":
                     self.send_response(302 if wish == "moved" else int(wish) if wish.isdigit() else 200)
-                    self.send_header("Location", "/200")
+                    self.send_header("Location", echo.url + self.path.replace("moved", "200"))
                     self.end_headers()
 
             do_POST = do_GET
@@ -115,7 +121,7 @@ def test_a_request_reaches_the_instance_without_the_token(
 
 
 @pytest.mark.parametrize(
-    ("path", "counts"), [("404", False), ("500", False), ("503", True), ("drop", True), ("hang", True)]
+    ("path", "counts"), [("404", False), ("500", False), ("503", True), ("drop", True), ("hang", True), ("stall", True)]
 )
 def test_only_an_instance_that_cannot_serve_opens_its_breaker(
     connect: Callable[[], Send], registry: Registry, echo: Echo, path: str, counts: bool
@@ -127,7 +133,7 @@ def test_only_an_instance_that_cannot_serve_opens_its_breaker(
             assert send("GET", f"http://photo/{path}").status_code == int(path)
         else:
             with pytest.raises((httpx.TransportError, requests.RequestException)):
-                send("GET", f"http://photo/{path}", timeout=0.1 if path == "hang" else 30)
+                send("GET", f"http://photo/{path}", timeout=0.1 if path in ("hang", "stall") else 30)
     if counts:
         with pytest.raises(CircuitOpen):
             send("GET", "http://photo/200")
@@ -225,3 +231,35 @@ def test_a_timeout_around_a_call_block_counts(registry: Registry) -> None:
                 await photo.lookup()
 
     asyncio.run(main())
+
+
+def test_calls_that_are_cancelled_together_count_once(registry: Registry) -> None:
+    register(registry, "http://localhost:8001")
+
+    async def main() -> None:
+        async with aio.Spine(registry.url).resolver("Photo") as photo:
+
+            async def call() -> None:
+                async with photo.call():
+                    await asyncio.Event().wait()
+
+            await photo.lookup()
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(asyncio.gather(call(), call(), call()), 0.2)
+            assert await photo.lookup() == "http://localhost:8001"
+
+    asyncio.run(main())
+
+
+def test_a_transport_follows_its_service_after_its_first_client(registry: Registry, echo: Echo, other: Echo) -> None:
+    register(registry, echo.url)
+    transport = Transport(Spine(registry.url), ["Photo"])
+
+    def call() -> bool:
+        with httpx.Client(transport=transport) as client:
+            client.get("http://photo/200")
+        return bool(other.requests)
+
+    call()
+    register(registry, other.url)
+    until(call)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import urljoin, urlsplit
 
 from .exceptions import SpineError
 from .service import Service, _Call, _Verdict
@@ -44,19 +44,43 @@ class Attempt:
         self._call = call
         self._errors = errors
         self._verdict = _Verdict.NONE
+        self._has_ended = False
         self.url = call.url
+        #: True if the reader of the response calls `end`, instead of the end of the `with` block.
+        self.awaits_body = False
         self.error: BaseException | None = None
 
     def answered(self, status: int) -> None:
         """Records the status of the response."""
         self._verdict = _Verdict.FAILURE if status in _FAILURE_STATUSES else _Verdict.SUCCESS
 
+    def by_name(self, location: str, asked: str) -> str:
+        """Returns the target of a redirect with the service's name in place of the instance's URL.
+
+        Otherwise it would count as another host, which gets no credentials, and is reached through the proxy.
+        """
+        service = urlsplit(asked)
+        try:
+            target = urljoin(self.url + service.path, location)
+        except ValueError:
+            return location
+        rest = target[len(self.url) :]
+        is_of_instance = target.startswith(self.url) and rest[:1] in ("", "/", "?", "#")
+        return f"{service.scheme}://{service.netloc}{rest}" if is_of_instance else location
+
+    def end(self, error: BaseException | None = None) -> None:
+        """Reports to the instance's breaker, the first time that it is called."""
+        if not self._has_ended:
+            self._has_ended = True
+            self._service._end(self._call, self._verdict if error is None else self._judge(error))
+
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> bool:
         self.error = error
-        self._service._end(self._call, self._verdict if error is None else self._judge(error))
+        if error is not None or not self.awaits_body:
+            self.end(error)
         return error is not None and self._errors.is_unsent(error)
 
     def _judge(self, error: BaseException) -> _Verdict:

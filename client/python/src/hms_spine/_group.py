@@ -1,10 +1,12 @@
 """Processes of one machine that serve the same instance, such as the workers of a web server.
 
-They share a file, which holds the arguments of the newest registration. Two of its bytes are locked:
+They share a file, which holds the arguments of the newest registration. Some of its bytes are locked:
 
 - Each member has a shared lock on the first. So whoever gets that byte alone is the last one.
 - The second is the *turn*. Its holder may register or deregister, so the requests of two members never overtake each
   other.
+- Each URL has a further one, on which the members that serve it have a shared lock. A deployment may change the URL
+  of an ID.
 
 These are locks of `fcntl`, because the kernel ends them with their process, and a forked child gets none. A process
 loses them when it closes any descriptor of the file, so it opens each file once.
@@ -20,6 +22,7 @@ import sys
 import tempfile
 import threading
 import time
+import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
@@ -51,7 +54,8 @@ class Group:
         self._file_name = file_name
         self._path = ""
         self._file: int | None = None
-        self._members = 0
+        # URL of each member in this process.
+        self._members: list[str] = []
         self._thread_turn = threading.Lock()
         self._log = TroubleLog(f"share {instance!r} with other processes, so the first one that stops deregisters it")
 
@@ -74,23 +78,32 @@ class Group:
             try:
                 yield
             finally:
-                if not self._members:
+                if self._members:
+                    self._unlock(_TURN)
+                else:
                     self._close()
-                elif self._file is not None:
-                    fcntl.lockf(self._file, fcntl.LOCK_UN, 1, _TURN)
 
-    def join(self) -> None:
+    def join(self, url: str) -> None:
         """Adds a member in this process."""
-        self._members += 1
-        self._try_lock(_MEMBERS, is_shared=True)
+        self._members.append(url)
+        self._lock_as_members()
 
-    def leave(self) -> bool:
+    def serves(self, url: str) -> bool:
+        """True if a member in any process has this URL."""
+        if url in self._members or not self._try_lock(_byte_of(url)):
+            return True
+        self._unlock(_byte_of(url))
+        return False
+
+    def leave(self, url: str) -> bool:
         """Removes a member in this process. Returns true if it was the last one of all processes."""
-        self._members -= 1
+        self._members.remove(url)
+        if url not in self._members:
+            self._unlock(_byte_of(url))
         if self._members or self._file is None:
             return not self._members
         # Otherwise two members that have both stopped waiting for the turn would see each other.
-        fcntl.lockf(self._file, fcntl.LOCK_UN, 1, _MEMBERS)
+        self._unlock(_MEMBERS)
         return self._try_lock(_MEMBERS)
 
     def remove(self) -> None:
@@ -128,10 +141,18 @@ class Group:
             if os.fstat(self._file).st_nlink:
                 break
             self._close()
-        if self._members:
-            self._try_lock(_MEMBERS, is_shared=True)
+        self._lock_as_members()
         # Cleaners go by its age.
         os.utime(self._path)
+
+    def _lock_as_members(self) -> None:
+        for url in self._members:
+            self._try_lock(_MEMBERS, is_shared=True)
+            self._try_lock(_byte_of(url), is_shared=True)
+
+    def _unlock(self, byte: int) -> None:
+        if self._file is not None:
+            fcntl.lockf(self._file, fcntl.LOCK_UN, 1, byte)
 
     def _try_lock(self, byte: int, *, is_shared: bool = False) -> bool:
         if self._file is None:
@@ -146,6 +167,11 @@ class Group:
         if self._file is not None:
             os.close(self._file)
             self._file = None
+
+
+def _byte_of(url: str) -> int:
+    # A quarter of the checksum's range fits the offsets of every system.
+    return _TURN + 1 + zlib.crc32(url.encode()) // 4
 
 
 def _private_directory() -> str:

@@ -43,7 +43,7 @@ class Pool(Generic[_C]):
         weakref.finalize(self, _close_all, self._idle)
 
     def tls_for(self, server: Server) -> ssl.SSLContext | None:
-        """Returns the context for a server, which is new if a file was replaced. Raises `OSError` if one is unusable."""
+        """Returns the context for a server, a new one if a file was replaced. Raises `OSError` if one is unusable."""
         if not server.secure:
             return None
         version, known = _version_of(server.tls), self._tls

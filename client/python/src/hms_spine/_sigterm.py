@@ -78,3 +78,31 @@ def _is_caught_outside() -> bool:
     except OSError:
         return False
     return caught is not None and bool(int(caught[1], 16) >> (signal.SIGTERM - 1) & 1)
+
+
+# The signals that a thread had blocked before its fork.
+_forking = threading.local()
+
+
+def _block_during_fork() -> None:
+    # Python forgets a signal that reaches a handler of its own just after a fork.
+    if isinstance(signal.getsignal(signal.SIGTERM), BeforeSigterm):
+        _forking.blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+
+def _unblock() -> None:
+    blocked = vars(_forking).pop("blocked", None)
+    if blocked is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+
+
+def _restore_in_child() -> None:
+    """A child is in no group. With a handler of Python, it would outlast SIGTERM during a long call of C."""
+    with suppress(ValueError):
+        while isinstance(present := signal.getsignal(signal.SIGTERM), BeforeSigterm):
+            signal.signal(signal.SIGTERM, present._previous)
+    _unblock()
+
+
+if os.name == "posix":
+    os.register_at_fork(before=_block_during_fork, after_in_parent=_unblock, after_in_child=_restore_in_child)

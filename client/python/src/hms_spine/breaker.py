@@ -51,6 +51,7 @@ class Breaker:
         # Increases with each change of state and each probe. The result of a call is ignored if the call started in an
         # earlier period.
         self._period = 0
+        self._cancelled_at = float("-inf")
 
     @property
     def is_closed(self) -> bool:
@@ -91,6 +92,14 @@ class Breaker:
         """Records a call that ended without a result. If it was the probe, another call may be the probe at once."""
         if period == self._period and self._probe_is_under_way:
             self._start_period(now)
+
+    def _cancelled(self, period: int, began: float, now: float) -> None:
+        """Records a cancelled call. Those that ran together count once: one error cancels a whole group of tasks."""
+        if began >= self._cancelled_at:
+            self._cancelled_at = now
+            self.failed(period, now)
+        else:
+            self.abandoned(period, now)
 
     def _start_period(self, probe_due: float | None) -> None:
         self._probe_due = probe_due

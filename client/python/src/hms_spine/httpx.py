@@ -9,7 +9,7 @@ client.get("http://identity/login")
 from __future__ import annotations
 
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 
 import httpx
@@ -51,14 +51,11 @@ class Transport(httpx.BaseTransport):
         for attempt in _calls.attempts(resolver._loaded_service(), request.url.scheme, _ERRORS):
             with attempt:
                 response = routes.direct.handle_request(_to_instance(request, attempt.url))
-                attempt.answered(response.status_code)
-                return response
+                return _as_of_service(response, request, attempt)
         raise AssertionError("the attempts end with an exception")
 
     def close(self) -> None:
-        """Ends the resolvers, and closes the connections of this process."""
-        for resolver in self._resolvers.values():
-            resolver.close()
+        """Closes the connections of this process. Another client may use the transport, so its resolvers go on."""
         for transport in self._routes.get().all():
             transport.close()
 
@@ -82,8 +79,7 @@ class AsyncTransport(httpx.AsyncBaseTransport):
         for attempt in _calls.attempts(await resolver._loaded_service(), request.url.scheme, _ERRORS):
             with attempt:
                 response = await routes.direct.handle_async_request(_to_instance(request, attempt.url))
-                attempt.answered(response.status_code)
-                return response
+                return _as_of_service(response, request, attempt)
         raise AssertionError("the attempts end with an exception")
 
     async def __aenter__(self) -> AsyncTransport:  # noqa: PYI034, because Python 3.9 has no `Self`
@@ -137,3 +133,46 @@ def _to_instance(request: httpx.Request, instance: str) -> httpx.Request:
     if headers.get("Host") == request.url.netloc.decode():
         headers["Host"] = url.netloc.decode()
     return httpx.Request(request.method, url, headers=headers, stream=request.stream, extensions=request.extensions)
+
+
+def _as_of_service(response: httpx.Response, request: httpx.Request, attempt: _calls.Attempt) -> httpx.Response:
+    attempt.answered(response.status_code)
+    if "Location" in response.headers:
+        response.headers["Location"] = attempt.by_name(response.headers["Location"], str(request.url))
+    response.stream = _Body(response.stream, attempt)
+    return response
+
+
+class _Body(httpx.SyncByteStream, httpx.AsyncByteStream):
+    """Body of a response. Its first part ends the attempt, because an instance may hang after its headers."""
+
+    def __init__(self, stream: Any, attempt: _calls.Attempt) -> None:
+        self._stream = stream
+        self._attempt = attempt
+        attempt.awaits_body = True
+
+    def __iter__(self) -> Iterator[bytes]:
+        try:
+            for part in self._stream:
+                self._attempt.end()
+                yield part
+        except BaseException as error:
+            self._attempt.end(error)
+            raise
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        try:
+            async for part in self._stream:
+                self._attempt.end()
+                yield part
+        except BaseException as error:
+            self._attempt.end(error)
+            raise
+
+    def close(self) -> None:
+        self._attempt.end()
+        self._stream.close()
+
+    async def aclose(self) -> None:
+        self._attempt.end()
+        await self._stream.aclose()

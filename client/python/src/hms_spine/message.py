@@ -41,6 +41,8 @@ class Request:
     is_idempotent: bool = False
     #: True for a read that takes the state of one server, if none has a leader.
     may_be_stale: bool = False
+    #: True for a write that takes effect each time. If a kept connection ended, it would be sent again.
+    needs_new_connection: bool = False
 
     def after(self, index: int, wait: float) -> Request:
         """Returns this request as a blocking query for changes after `index`. With 0, it is answered at once."""

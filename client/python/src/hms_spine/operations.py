@@ -53,7 +53,7 @@ def register(registration: Registration) -> Operation[None]:
 
 
 def repeat(registration: Registration) -> Operation[None]:
-    """Repeats a registration, with the weight that the instance has now. Writes the key only if it doesn't exist.
+    """Keeps an instance registered, with what was set from outside. Writes the key only if it doesn't exist.
 
     Otherwise, several instances of one service would overwrite the key in turn, again and again.
     """
@@ -64,10 +64,16 @@ def repeat(registration: Registration) -> Operation[None]:
         # An agent without servers still takes the report. A registration could undo a drain.
         yield from _report(body)
         raise
-    if listed is not None and "Weights" in listed:
-        body["Weights"] = listed["Weights"]
-    (yield _put("/v1/agent/service/register", body)).done()
-    yield from _report(body)
+    # A registration could overwrite a drain that arrives just before it, so it is sent only if something is missing.
+    is_whole = False
+    if listed is not None and (listed.get("Meta") or {}).get("url") == registration.url:
+        body.update({part: listed[part] for part in ("Weights", "Meta", "Tags") if part in listed})
+        # Another registration may have replaced the TTL check.
+        with suppress(SpineError):
+            is_whole = yield from _report(body)
+    if not is_whole:
+        (yield _put("/v1/agent/service/register", body)).done()
+        yield from _report(body)
     with suppress(SpineError):
         yield from _changing(_create_key(registration), **_KEY_REQUEST)
 
@@ -175,13 +181,17 @@ def _listed(id: str) -> Operation[dict[str, Any] | None]:
     return listed if isinstance(listed, dict) else None
 
 
-def _report(body: dict[str, Any]) -> Operation[None]:
-    """Reports to the TTL check of a registration, if it has one. A registration leaves an existing check as it is."""
+def _report(body: dict[str, Any]) -> Operation[bool]:
+    """Reports to the TTL check of a registration, if it has one. Returns false if the registry lacks that check.
+
+    A registration leaves the status of an existing check as it is.
+    """
     for check in body.get("Checks", ()):
         answer = yield Request("PUT", "/v1/agent/check/pass/" + quote(check["CheckID"], safe=""), is_idempotent=True)
-        # Somebody has just removed the instance. The next repeat brings it back.
-        if answer.status != 404:
-            answer.done()
+        if answer.status == 404:
+            return False
+        answer.done()
+    return True
 
 
 def _create_key(registration: Registration) -> Operation[None]:

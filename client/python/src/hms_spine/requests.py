@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 import requests
 from requests.adapters import BaseAdapter, HTTPAdapter
+from requests.exceptions import ChunkedEncodingError
 from urllib3.exceptions import NewConnectionError
 
 from . import _calls
@@ -44,7 +45,8 @@ def _is_unsent(error: BaseException) -> bool:
 
 
 _ERRORS = _calls.Errors(
-    is_failure=lambda error: isinstance(error, (requests.ConnectionError, requests.Timeout)), is_unsent=_is_unsent
+    is_failure=lambda error: isinstance(error, (requests.ConnectionError, requests.Timeout, ChunkedEncodingError)),
+    is_unsent=_is_unsent,
 )
 
 
@@ -70,6 +72,11 @@ class _Adapter(BaseAdapter):
                 sent.headers.pop("Proxy-Authorization", None)
                 response = self._direct.get().send(sent, *arguments, **{**options, "proxies": {}})
                 attempt.answered(response.status_code)
+                if not options.get("stream"):
+                    # An instance may hang after its headers. The session would read the body next.
+                    _ = response.content
+                if "Location" in response.headers:
+                    response.headers["Location"] = attempt.by_name(response.headers["Location"], request.url or "")
                 # Redirects, cookies and repeated requests go by the service's name.
                 response.url, response.request = request.url or "", request
                 vars(response)["connection"] = self

@@ -103,6 +103,9 @@ class Resolver:
 
 def _read_first_list(transport: Transport, service: Service, datacenter: str | None) -> None:
     """Gives a resolver something for an outage before its first use. No thread runs, so the program may fork next."""
+    if transport._servers._are_all_silent():
+        # Otherwise a program would wait again for each of its services.
+        return
     following = _Following(service, datacenter)
     try:
         answer = transport.request(replace(following.ask(), timeout=_FIRST_READ_MAX))

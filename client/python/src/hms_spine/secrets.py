@@ -21,12 +21,12 @@ def write(name: str, value: bytes | str, expected: int | None = None) -> Operati
     """Stores the next version of a secret, and returns its number."""
     query = {} if expected is None else {"cas": str(expected)}
     body = value.encode() if isinstance(value, str) else value
-    return int(_field(_found((yield Request("PUT", _path(name), query, body))), "Version"))
+    return (yield from _write(name, query, body))
 
 
 def rotate(name: str) -> Operation[int]:
     """Stores a random value as the next version of a secret, and returns its number."""
-    return int(_field(_found((yield Request("PUT", _path(name), {"rotate": "1"}, b""))), "Version"))
+    return (yield from _write(name, {"rotate": "1"}, b""))
 
 
 def delete(name: str) -> Operation[bool]:
@@ -49,6 +49,11 @@ def newest(prefix: str = "") -> Operation[dict[str, int]]:
         if not rows or not _field(page, "More"):
             return found
         query = {"prefix": prefix, "after": rows[-1]["Name"]}
+
+
+def _write(name: str, query: dict[str, str], body: bytes) -> Operation[int]:
+    answer = yield Request("PUT", _path(name), query, body, needs_new_connection=True)
+    return int(_field(_found(answer), "Version"))
 
 
 def _path(name: str) -> str:

@@ -120,6 +120,9 @@ class Servers:
     def _patience(self, request: Request) -> float:
         return self._timeout if request.timeout is None else min(self._timeout, request.timeout)
 
+    def _are_all_silent(self) -> bool:
+        return all(self._is_silent(server) for server in self._servers)
+
     def _is_silent(self, server: Server) -> bool:
         return time.monotonic() < self._silent_until.get(server, 0.0)
 

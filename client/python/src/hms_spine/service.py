@@ -40,6 +40,8 @@ class _Verdict(Enum):
 
     SUCCESS = auto()
     FAILURE = auto()
+    #: The call was cancelled after it had run for a while, perhaps by a timeout.
+    CANCELLED = auto()
     #: The call says nothing about the instance.
     NONE = auto()
 
@@ -165,6 +167,8 @@ class Service:
                 call.breaker.succeeded(call.period)
             elif verdict is _Verdict.FAILURE:
                 call.breaker.failed(call.period, self._clock())
+            elif verdict is _Verdict.CANCELLED:
+                call.breaker._cancelled(call.period, call.began, self._clock())
             else:
                 call.breaker.abandoned(call.period, self._clock())
             is_closed = call.breaker.is_closed
@@ -177,7 +181,7 @@ class Service:
         if isinstance(error, Exception):
             return _Verdict.SUCCESS if _is_callers_fault(error) else _Verdict.FAILURE
         has_hung = _may_be_timeout(error) and self._clock() - call.began >= _TIMEOUT_MIN
-        return _Verdict.FAILURE if has_hung else _Verdict.NONE
+        return _Verdict.CANCELLED if has_hung else _Verdict.NONE
 
     def _known_instances(self) -> tuple[Instance, ...]:
         if self._instances is None:

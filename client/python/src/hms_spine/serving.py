@@ -98,13 +98,11 @@ class Serving:
         if self._member is not None and self._member.is_of_this_process:
             raise RuntimeError("this `serving` is entered already: call `Spine.serving` again for another block")
         self._member = _Member(self._transport, self._registration, is_alive)
-        atexit.register(self.stop)
         return self._member
 
     def _end(self) -> _Member | None:
         """Tells the member to leave, and returns it. `None` in a forked worker, whose parent still serves."""
         member, self._member = self._member, None
-        atexit.unregister(self.stop)
         if member is None or not member.is_of_this_process:
             return None
         member.stop()
@@ -126,6 +124,7 @@ class _Member:
         # True until the registry has this process's arguments.
         self._replaces = True
         self._was_last = False
+        self._stopped_at = 0.0
         # A plain lock, which a signal handler can release whatever it has interrupted.
         self._runs = threading.Lock()
         self._runs.acquire()
@@ -136,6 +135,7 @@ class _Member:
         # Taken by whichever comes first: a refusal of that attempt, or the end of the program's wait for it.
         self._start_is_decided = threading.Lock()
         self._thread = threading.Thread(target=self._run, name=f"hms_spine: {registration.name}", daemon=True)
+        atexit.register(self._leave_before_exit)
         self._thread.start()
         self._handler = _BeforeSigterm(self._leave_before_sigterm)
 
@@ -156,12 +156,18 @@ class _Member:
         self._request_stop()
 
     def _request_stop(self) -> None:
+        self._stopped_at = self._stopped_at or time.monotonic()
         with suppress(RuntimeError):
             self._runs.release()
 
+    def _leave_before_exit(self) -> None:
+        """Also waits for a deregistration that has begun: a cancelled task couldn't."""
+        if self.is_of_this_process:
+            self._request_stop()
+            self._thread.join(max(0.0, self._stopped_at + _STOP_TIME_MAX - time.monotonic()))
+
     def _leave_before_sigterm(self) -> None:
-        self._request_stop()
-        self._thread.join(_STOP_TIME_MAX)
+        self._leave_before_exit()
         if self._was_last:
             time.sleep(_NOTICE_TIME)
 
@@ -182,17 +188,18 @@ class _Member:
                 self._leave()
         finally:
             self.left.set_result(None)
+            atexit.unregister(self._leave_before_exit)
 
     def _join(self, schedule: Rhythm) -> bool:
         """Makes the first attempt. Returns false if the program gets its refusal."""
         with self._group.turn():
-            self._group.join()
+            self._group.join(self._own.url)
             self._replaces = self._group.newest() != self._own
             failure = self._register()
             # The service can start without the registry.
             is_refusal = failure is not None and not isinstance(failure, Unavailable)
             if is_refusal and self._start_is_decided.acquire(blocking=False):
-                if self._group.leave():
+                if self._group.leave(self._own.url):
                     self._group.remove()
                 self.registered.set_result(failure)
                 return False
@@ -204,12 +211,14 @@ class _Member:
     def _register(self) -> Exception | None:
         """Returns any exception, also an unexpected one: if the thread ended, a running instance would be removed."""
         try:
-            if self._replaces:
+            newest = self._group.newest() or self._own
+            # A successor at another URL may have stopped or crashed.
+            if self._replaces or not self._group.serves(newest.url):
                 self._transport.run(operations.register(self._own))
                 self._group.record(self._own)
                 self._replaces = False
             else:
-                self._transport.run(operations.repeat(self._group.newest() or self._own))
+                self._transport.run(operations.repeat(newest))
         except Exception as error:
             return error
         return None
@@ -224,7 +233,7 @@ class _Member:
 
     def _leave(self) -> None:
         with self._group.turn():
-            if not self._group.leave():
+            if not self._group.leave(self._own.url):
                 return
             newest = self._group.newest() or self._own
             try:

@@ -171,7 +171,8 @@ class Transport:
         pool, server = self._pool.get(), attempt.server
         tls = pool.tls_for(server)
         answer = None
-        if (connection := pool.take(server, tls)) is not None:
+        connection = None if attempt.request.needs_new_connection else pool.take(server, tls)
+        if connection is not None:
             try:
                 answer = _exchange(connection, attempt, headers, line)
             except _CLOSED:

@@ -1,4 +1,4 @@
-"""Runs the README's recipes, as printed, while a seed reloads, recycles and kills their workers, and disturbs the cluster.
+"""Runs the README's recipes, as printed, while a seed replaces and kills their workers, and disturbs the cluster.
 
 By default two recipes get some of the events. `SPINE_SEEDS=1,2` runs all recipes and events, with and without an agent.
 With `-s`, each run prints its figures.

@@ -96,6 +96,54 @@ def test_new_arguments_replace_those_of_older_processes_and_equal_ones_keep_a_we
         assert listed(server) == [("v1", 0, True)]
         start(version="v2", weight=20)
         assert listed(server) == [("v2", 20, True)]
+        # Its HTTP check replaces the one that the processes report to.
+        Spine(server.url).register("photo", URL, version="v3", weight=0)
+        await_repeats(server)
+        assert listed(server) == [("v3", 0, True)]
+        assert [check["Type"] for check in read(server, "/v1/health/checks/photo")] == ["ttl"]
+
+
+@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL])
+def test_the_url_of_a_successor_ends_with_it(server: Server, end: signal.Signals) -> None:
+    with program(worker("threads", id="photo-1"), server.url) as old:
+        assert old.line() == "serving"
+        with program(worker("threads", f"{URL}/new", id="photo-1"), server.url) as new:
+            assert new.line() == "serving"
+            await_repeats(server)
+            assert Spine(server.url).lookup("photo") == f"{URL}/new"
+            new.process.send_signal(end)
+            until(lambda: Spine(server.url).lookup("photo") == URL)
+
+
+def test_sigterm_ends_a_child_at_once(server: Server) -> None:
+    text = f"""
+        with Spine().serving("photo", "{URL}"):
+            for _ in range(10):
+                child = os.fork()
+                if child == 0:
+                    sum(range(10**9))
+                    os._exit(0)
+                os.kill(child, signal.SIGTERM)
+                print(os.waitstatus_to_exitcode(os.wait()[1]))
+    """
+    with program(text, server.url) as forking:
+        assert forking.rest() == [str(-signal.SIGTERM)] * 10
+
+
+def test_a_cancelled_block_deregisters_before_its_program_ends(server: Server) -> None:
+    text = f"""
+        import anyio
+        async def main():
+            with anyio.CancelScope() as scope:
+                async with aio.Spine().serving("photo", "{URL}"):
+                    print("serving")
+                    scope.cancel()
+                    await asyncio.sleep(600)
+        asyncio.run(main())
+    """
+    with program(text, server.url) as cancelled:
+        assert cancelled.rest() == ["serving"]
+    assert listed(server) == []
 
 
 def test_processes_that_stop_together_leave_no_url(server: Server) -> None:

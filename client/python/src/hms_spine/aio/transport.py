@@ -93,7 +93,7 @@ class Transport:
                 else:
                     connection.close()
 
-        if (kept := pool.take(server, tls)) is not None:
+        if not attempt.request.needs_new_connection and (kept := pool.take(server, tls)) is not None:
             try:
                 return await _within(attempt.timeout, exchange(kept))
             except _CLOSED:
