@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use spine_consul::offer::{CheckOffer, Put, ServiceOffer};
-use spine_core::{Check, Index};
+use spine_core::{Check, Index, health::HOST_CONTACT};
 
 use super::{Offer, Offers, Origin, Row, SidecarOffer, Source};
 use crate::catalog::Catalog;
@@ -128,7 +128,10 @@ impl Offers {
     fn adopt(&mut self, catalog: &Catalog) {
         let source = Source::new(Origin::Adopted, None, Some(catalog.node_created));
         let mut checks = BTreeMap::<_, Vec<_>>::new();
-        for row in catalog.checks.values().filter(|row| !row.implicit && !row.details.host_lease) {
+        let is_of_servers = |row: &Check| {
+            row.implicit || row.details.host_lease || row.definition.id.as_str() == HOST_CONTACT
+        };
+        for row in catalog.checks.values().filter(|row| !is_of_servers(row)) {
             checks.entry(row.definition.service.clone()).or_default().push(CheckOffer::of_row(row));
         }
         for (id, row) in &catalog.instances {

@@ -29,6 +29,9 @@ use crate::{
     writer::Writer,
 };
 
+/// Shortest time of a doubt. An overloaded leader needs it to find and extend the deadline.
+const DOUBT_TIME_MIN: Ttl = Ttl::seconds(2);
+
 /// Reason to think that a host is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Doubt {
@@ -97,18 +100,38 @@ impl State {
         let Some(node) = self.node_of_lock_holder(lock) else { return };
         let Some((renewed, lease)) = self.last_renewal(&node) else { return };
         let is_overdue = w.time > renewed.after(Ttl(lease.0 / 3));
-        let is_restarting = self.host_lease(&node).is_some_and(Check::is_lease_of_stopped_agent);
-        let has_room = || self.check_room_for_checks(&node, std::iter::once(&contact_id())).is_ok();
-        if !is_overdue || is_restarting || self.contact_check(&node).is_some() || !has_room() {
+        // An agent that doesn't report misses is older, and doesn't announce its stop either.
+        let may_be_restarting =
+            |lease: &Check| lease.is_lease_of_stopped_agent() || !lease.details.agent_reports_misses;
+        if !is_overdue || self.host_lease(&node).is_some_and(may_be_restarting) {
+            return;
+        }
+        if let Some(earlier) = self.contact_check(&node) {
+            return self.await_renewal(w, earlier.clone());
+        }
+        if self.check_room_for_checks(&node, std::iter::once(&contact_id())).is_err() {
             return;
         }
         // An agent puts its renewal off while the servers are busy, but not until the next one is due.
         let missed = renewed.after(Ttl(lease.0 / 3 * 2));
         let output = "A lock of this host has expired, and the renewal of its lease is overdue";
-        let definition = Doubt::ExpiredLock.check(missed.since(w.time).max(Ttl(1)), output);
+        let definition = Doubt::ExpiredLock.check(missed.since(w.time).max(DOUBT_TIME_MIN), output);
         let check =
             self.health.registered(w, &node, &definition, CheckDetails::default(), ExistingChecks::Keep);
         self.put_check(w, check.expect("the node has no such check"));
+    }
+
+    /// Makes an earlier doubt last until the agent renews, also if the machine is heard. Its deadline stays.
+    fn await_renewal(&mut self, w: &mut Writer, mut check: Check) {
+        let notes = Doubt::ExpiredLock.notes();
+        if *check.definition.notes == *notes {
+            return;
+        }
+        let key = DeadlineKey::CheckTtl(check.key());
+        let deadline = self.deadlines.get(&key);
+        check.definition.notes = notes.into();
+        self.put_check(w, Check { definition_index: w.index, modify_index: w.index, ..check });
+        self.deadlines.set_or_clear(key, deadline);
     }
 
     /// True for a doubt that should be removed at its deadline `at`. The server that took the host's renewal may not

@@ -98,7 +98,9 @@ impl State {
         }
         let mut worst_of = |instance: Option<&InstanceId>| {
             let known = worst.entry((node.clone(), instance.cloned())).or_insert_with(|| {
-                let checks = self.health.of(node, instance).filter(|check| !check.details.is_alias());
+                // A doubt about a host must not end the sessions that depend on an alias.
+                let is_copied = |check: &Check| !check.details.is_alias() && !self.is_contact_check(check);
+                let checks = self.health.of(node, instance).filter(|check| is_copied(check));
                 checks.max_by_key(|check| check.status).cloned()
             });
             known.clone()

@@ -6,7 +6,7 @@ use crate::{
     codec,
     command::{CheckDefinition, Command, Deregister, ExistingChecks, Register, Registration, Scope, Target},
     feature::Feature,
-    health::Check,
+    health::{Check, HOST_CONTACT},
     id::{CheckId, CheckKey, NodeName},
     limits,
     state::{State, member, tables::TableNumber},
@@ -281,7 +281,8 @@ pub(super) fn is_clusters_instance(instance: &Instance) -> bool {
     instance.service.id.as_str() == member::SERVER_INSTANCE
 }
 
-/// True for the check that shows whether a server is alive.
+/// True for the checks by which the cluster shows whether a server is alive, and whether it hears a host.
 fn is_clusters_check(check: &Check) -> bool {
-    check.definition.id.as_str() == member::NODE_CHECK && !check.details.host_lease
+    let id = check.definition.id.as_str();
+    (id == member::NODE_CHECK && !check.details.host_lease) || id == HOST_CONTACT
 }
