@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use spine_testbed::process::Signal;
+use spine_testbed::process::{Process, Signal};
 
 use super::{FaultEffect, Nemesis, all, list};
 use crate::{db::STOPPED_WITHIN, net::Node};
@@ -120,7 +120,7 @@ impl Nemesis<'_> {
         while start.elapsed() < lasts {
             processes().try_for_each(|process| process.signal(Signal::STOP))?;
             thread::sleep(waits);
-            times += u32::from(processes().all(|process| process.is_suspended()));
+            times += u32::from(processes().all(Process::is_suspended));
             processes().try_for_each(|process| process.signal(Signal::CONT))?;
             thread::sleep(runs);
         }

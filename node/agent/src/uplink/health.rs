@@ -331,7 +331,9 @@ impl Uplink {
             // The network may have failed. A new connection finds its return sooner than the retransmissions of an old
             // one.
             Reach::AcceptedEarlier | Reach::Unreachable => {
-                kept.into_iter().for_each(|at| self.abandon(now, at))
+                for at in kept {
+                    self.abandon(now, at);
+                }
             }
         }
     }
