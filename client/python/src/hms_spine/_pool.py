@@ -40,7 +40,8 @@ class Pool(Generic[_C]):
         """Creates an empty pool. Its connections are closed when it is dropped."""
         self._idle: dict[Server, deque[tuple[_C, ssl.SSLContext | None, float]]] = {}
         self._tls: tuple[object, ssl.SSLContext] | None = None
-        weakref.finalize(self, _close_all, self._idle)
+        # At the exit, `serving` and locks still need the connections.
+        weakref.finalize(self, _close_all, self._idle).atexit = False
 
     def tls_for(self, server: Server) -> ssl.SSLContext | None:
         """Returns the context for a server, a new one if a file was replaced. Raises `OSError` if one is unusable."""

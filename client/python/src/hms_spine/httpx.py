@@ -39,6 +39,8 @@ class Transport(httpx.BaseTransport):
         self, spine: _Spine, services: Iterable[str], *, breaker: _BreakerPolicy = _BREAKER, **options: Any
     ) -> None:
         """Creates a resolver for each service. `options` are those of `httpx.HTTPTransport`, such as `verify`."""
+        if isinstance(spine, _AsyncSpine):
+            raise TypeError("`Transport` takes `hms_spine.Spine`; with `hms_spine.aio`, use `AsyncTransport`")
         names = _calls.host_names(services)
         self._resolvers = {host: spine.resolver(name, breaker=breaker) for host, name in names.items()}
         self._routes = _PerProcess(lambda: _Routes(httpx.HTTPTransport, options))
@@ -67,6 +69,8 @@ class AsyncTransport(httpx.AsyncBaseTransport):
         self, spine: _AsyncSpine, services: Iterable[str], *, breaker: _BreakerPolicy = _BREAKER, **options: Any
     ) -> None:
         """Creates a resolver for each service. `options` are those of `httpx.AsyncHTTPTransport`."""
+        if isinstance(spine, _Spine):
+            raise TypeError("`AsyncTransport` takes `hms_spine.aio.Spine`; without asyncio, use `Transport`")
         names = _calls.host_names(services)
         self._resolvers = {host: spine.resolver(name, breaker=breaker) for host, name in names.items()}
         self._routes = _PerProcess(lambda: _Routes(httpx.AsyncHTTPTransport, options))

@@ -128,6 +128,8 @@ class Registration:
             body["Tags"] = [self.version]
         if self.weight is not None:
             body["Weights"] = {"Passing": _checked_weight(self.weight), "Warning": min(self.weight, 1)}
+        if isinstance(self.check, str) and self.check.startswith("/"):
+            raise ValueError(f"`check` is True or False; give the path as check_path={self.check!r}")
         if self.check:
             if not self.check_path.startswith("/"):
                 raise ValueError(f"a check's path begins with a slash, not {self.check_path!r}")
@@ -164,7 +166,7 @@ def _checked_weight(weight: int) -> int:
 
 def _split_url(url: str) -> tuple[str, int, str]:
     parts = urlsplit(url)
-    if parts.scheme not in ("http", "https") or not parts.hostname:
+    if parts.scheme not in ("http", "https") or not parts.hostname or url != url.strip():
         raise ValueError(f"a service URL looks like http://HOST:PORT, not {url!r}")
     port = parts.port or (443 if parts.scheme == "https" else 80)
     return parts.hostname, port, parts.path

@@ -237,7 +237,13 @@ def _release_key(name: str, url: str | None, remaining: Sequence[Instance]) -> O
         else:
             response = yield Request("DELETE", _key_path(name), cas)
         if response.done().json() is True:
-            return
+            if not remaining:
+                return
+            # That instance may have left before the key had its URL, and then hasn't removed it.
+            url = remaining[0].url
+            remaining = instances_in((yield health(name)))
+            if any(instance.url == url for instance in remaining):
+                return
     raise SpineError(f"other clients changed key {_key(name)!r} during each attempt to update it: deregister again")
 
 

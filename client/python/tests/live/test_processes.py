@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
+import sys
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -13,9 +16,10 @@ from typing import Any
 import pytest
 
 from hms_spine import NotFound, Spine
+from hms_spine.httpx import AsyncTransport
 
 from ..conftest import AnySpine
-from ..program import program
+from ..program import SOURCE, program
 from ..wait import gives, until
 from .conftest import Server
 
@@ -304,3 +308,33 @@ def test_requests_share_a_connection_and_a_child_has_its_own(server: Server, cli
         Spine(server.url).put(f"large/{number}", bytes(400_000))
     with program(text, server.url) as asking:
         assert asking.rest() == ["1", "2", "1"]
+
+
+def test_a_program_that_simply_ends_deregisters(server: Server) -> None:
+    code = f'from hms_spine import Spine; serving = Spine().serving("photo", "{URL}", check=False); serving.start()'
+    ended = subprocess.run(
+        [sys.executable, "-B", "-c", code],
+        env={"PYTHONPATH": SOURCE, "SPINE_URL": server.url},
+        capture_output=True,
+        check=True,
+    )
+    assert (ended.stderr, listed(server)) == (b"", [])
+
+
+def test_the_key_goes_with_the_last_of_several_deregistrations_at_once(server: Server) -> None:
+    urls = [f"http://127.0.0.1:{port}" for port in range(8001, 8005)]
+    for url in urls:
+        Spine(server.url).register("photo", url, check=False)
+    with ThreadPoolExecutor(len(urls)) as pool:
+        list(pool.map(lambda url: Spine(server.url).deregister("photo", url), urls))
+    assert Spine(server.url).get("services/photo") is None
+
+
+def test_likely_mistakes_are_named(server: Server) -> None:
+    spine = Spine(server.url)
+    with pytest.raises(ValueError, match="looks like"):
+        spine.register("photo", URL + "\n")
+    with pytest.raises(ValueError, match="check_path='/ready'"):
+        spine.register("photo", URL, check="/ready")
+    with pytest.raises(TypeError, match="use `Transport`"):
+        AsyncTransport(spine, ["photo"])
