@@ -52,7 +52,7 @@ class Service:
             (directory / name).write_text(content)
         name, *options = recipe.split()
         arguments = shlex.split(re.findall(rf"^\$ {name} (.*)", text, re.MULTILINE)[0])
-        command = [str(Path(sys.executable).with_name(name)), *options, *arguments]
+        command = [str(Path(sys.executable).with_name(name)), *arguments, *options]
         environment = {"PYTHONPATH": SOURCE, "PYTHONDONTWRITEBYTECODE": "1", "HOME": str(directory), **variables}
         with (directory / "log").open("ab") as log:
             self.master = subprocess.Popen(
@@ -276,15 +276,13 @@ if SEEDS:
     def test_the_recipe_for_celery_follows_a_service_in_forked_workers(servers: Cluster, tmp_path: Path) -> None:
         queue = {"CELERY_BROKER_URL": "sqla+sqlite:///queue", "CELERY_RESULT_BACKEND": "db+sqlite:///results"}
         variables = {**servers.variables("identity", at_agent=False), **queue}
-        worker = Service("celery", tmp_path, variables, free_port())
-        greet = [sys.executable, "-B", "-c", "import tasks; [tasks.greet.delay().get(30) for _ in range(6)]"]
+        # Celery's own pool can hang when an idle worker is killed, so the workers are replaced in order.
+        worker = Service("celery --max-tasks-per-child 2", tmp_path, variables, free_port())
+        greet = [sys.executable, "-B", "-c", "import tasks; [tasks.greet.delay().get(30) for _ in range(12)]"]
         try:
             until(lambda: len(worker.workers()) == WORKERS)
-            for _ in range(2):
-                subprocess.run(greet, env={**variables, "PYTHONPATH": SOURCE}, cwd=tmp_path, check=True, timeout=60)
-                old = worker.workers()
-                for pid in old:
-                    os.kill(pid, signal.SIGKILL)
-                until(lambda old=old: len(set(worker.workers()) - set(old)) == WORKERS)
+            first = worker.workers()
+            subprocess.run(greet, env={**variables, "PYTHONPATH": SOURCE}, cwd=tmp_path, check=True, timeout=120)
+            assert worker.workers() != first
         finally:
             worker.kill()
