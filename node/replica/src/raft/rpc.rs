@@ -54,6 +54,11 @@ fn entry_message(entry: RaftEntry) -> proto::Entry {
     use proto::entry::Payload as P;
     let payload = match entry.payload {
         EntryPayload::Blank => P::Blank(proto::Blank {}),
+        // `ReadAhead` has taken its commands, and a later openraft might replicate from there. A follower refuses an
+        // entry without a payload, where it would store an empty one.
+        EntryPayload::Normal(Payload(bytes)) if bytes.is_empty() => {
+            return proto::Entry { log_id: Some(position_message(&entry.log_id)), payload: None };
+        }
         EntryPayload::Normal(Payload(bytes)) => P::Normal(bytes),
         EntryPayload::Membership(membership) => P::Membership(membership_message(&membership)),
     };
@@ -276,5 +281,12 @@ mod tests {
         for answer in [Ok(()), refused] {
             assert_eq!(message_transferred(transferred_message(&answer), &asked), Ok(answer));
         }
+    }
+
+    #[test]
+    fn no_follower_stores_an_entry_that_has_lost_its_commands() {
+        let emptied =
+            RaftEntry { log_id: log_id(1, 2), payload: EntryPayload::Normal(Payload(Bytes::new())) };
+        assert!(message_entry(entry_message(emptied)).is_err());
     }
 }
