@@ -10,6 +10,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/autopilot.proto",
     "spine/v1/catalog.proto",
     "spine/v1/common.proto",
+    "spine/v1/effects.proto",
     "spine/v1/event.proto",
     "spine/v1/feed.proto",
     "spine/v1/governance.proto",
@@ -27,6 +28,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/proxies.proto",
     "spine/v1/mirror.proto",
     "spine/v1/query.proto",
+    "spine/v1/relay.proto",
     "spine/v1/restore.proto",
     "spine/v1/secret.proto",
     "spine/v1/session.proto",
@@ -114,6 +116,7 @@ fn main() -> BuildResult {
 fn generate(definitions: prost_types::FileDescriptorSet, file: &str) -> BuildResult {
     let builder =
         tonic_prost_build::configure().build_server(HAS_SERVERS).bytes(".").btree_map(".").skip_debug(SECRET);
+    let builder = builder.boxed(".spine.v1.AskServerResponse.answer.diagnosis");
     let builder =
         HASHABLE.iter().fold(builder, |builder, name| builder.type_attribute(name, "#[derive(Eq, Hash)]"));
     builder.compile_fds(definitions)?;

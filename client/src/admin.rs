@@ -30,6 +30,12 @@ impl Admin {
         self.0.pool.call(Kind::Read, v1::GetOverviewRequest {}).await
     }
 
+    /// Says whom some changes would hit, as far as this client may read that. Nothing is written. A server before 0.7.0
+    /// refuses it with the code `unknown_method`.
+    pub async fn preview(&self, changes: Vec<v1::PlannedChange>) -> Result<Vec<String>> {
+        Ok(self.0.pool.call(Kind::Read, v1::PreviewChangesRequest { changes }).await?.effects)
+    }
+
     /// Reads up to `limit` recent changes of a service from one server, the first that answers. Needs no
     /// leader.
     pub async fn service_history(&self, service: &str, limit: u32) -> Result<v1::GetServiceHistoryResponse> {

@@ -73,6 +73,11 @@ impl Identities {
         self.0.pool.call(Kind::Read, v1::GetClusterCaRequest {}).await
     }
 
+    /// Reads the certificates of the CAs to trust, in PEM form. Needs no credential. Empty from a server before 0.7.0.
+    pub async fn ca_certificates(&self) -> Result<String> {
+        Ok(self.0.pool.call(Kind::Read, v1::DescribeRequest {}).await?.ca_certificates)
+    }
+
     /// Replaces the cluster's CA. Returns the number of the new one.
     pub async fn rotate_ca(&self) -> Result<u32> {
         Ok(self.0.pool.call(Kind::Write, v1::RotateClusterCaRequest {}).await?.generation)

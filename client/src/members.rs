@@ -27,6 +27,12 @@ impl Members {
         self.0.pool.call(Kind::Read, request).await
     }
 
+    /// Asks one member a question through any server. Needs no leader. A server before 0.7.0 refuses it with the code
+    /// `unknown_method`.
+    pub async fn ask_server(&self, request: v1::AskServerRequest) -> Result<v1::AskServerResponse> {
+        self.0.pool.call(Kind::Read, request).await
+    }
+
     /// Removes a server permanently and returns its id. An unsafe removal is rejected unless `force` is set.
     pub async fn remove(&self, name: &str, force: bool) -> Result<u64> {
         let request = v1::RemoveMemberRequest { name: name.to_owned(), force };

@@ -217,6 +217,12 @@ methods! {
         retire_ca_roots(v1::RetireCaRootsRequest) -> v1::RetireCaRootsResponse;
         rotate_ca(v1::RotateCaRequest) -> v1::RotateCaResponse;
     }
+    effects_client::EffectsClient {
+        preview_changes(v1::PreviewChangesRequest) -> v1::PreviewChangesResponse;
+    }
+    relay_client::RelayClient {
+        ask_server(v1::AskServerRequest) -> v1::AskServerResponse;
+    }
     overview_client::OverviewClient {
         get_overview(v1::GetOverviewRequest) -> v1::GetOverviewResponse;
         get_service_history(v1::GetServiceHistoryRequest) -> v1::GetServiceHistoryResponse;
@@ -243,6 +249,9 @@ methods! {
         rotate_seal(v1::RotateSealRequest) -> v1::RotateSealResponse;
         rotate_secret(v1::RotateSecretRequest) -> v1::RotateSecretResponse;
         seal_status(v1::SealStatusRequest) -> v1::SealStatusResponse;
+    }
+    enrollment_client::EnrollmentClient {
+        describe(v1::DescribeRequest) -> v1::DescribeResponse;
     }
     identities_client::IdentitiesClient {
         describe_operator(v1::DescribeOperatorRequest) -> v1::DescribeOperatorResponse;

@@ -135,6 +135,22 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} can't write backups."
 
+      - alert: SpineServiceIsDown
+        expr: max by (cluster) (spine_findings{job="spine", subject="services"} == 2)
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Callers reach no instance of a service in {{ $labels.cluster }}. `spine overview` names it."
+
+      - alert: SpineNeedsAttention
+        expr: max by (cluster, subject) (spine_findings{job="spine", subject=~"backups|dry run|rollout|heartbeats|login"} > 0)
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.cluster }} has a finding on {{ $labels.subject }}. `spine doctor` says what to do."
+
       - alert: SpineCredentialExpiresSoon
         expr: max by (cluster) (spine_credentials_expiring{job="spine"}) > 0
         labels:

@@ -261,3 +261,25 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, cluster: dc1 }
             exp_annotations: { summary: "A credential that is in use at dc1 expires soon, or has expired. `spine doctor` names it." }
+
+  - interval: 1m
+    input_series:
+      - series: spine_findings{job="spine", cluster="dc1", instance="n1", subject="services"}
+        values: 1 1 1 2x40
+      - series: spine_findings{job="spine", cluster="dc1", instance="n1", subject="backups"}
+        values: 1x40
+      - series: spine_findings{job="spine", cluster="dc1", instance="n2", subject="backups"}
+        values: NaN
+    alert_rule_test:
+      - { alertname: SpineServiceIsDown, eval_time: 4m, exp_alerts: [] }
+      - alertname: SpineServiceIsDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: dc1 }
+            exp_annotations: { summary: "Callers reach no instance of a service in dc1. `spine overview` names it." }
+      - { alertname: SpineNeedsAttention, eval_time: 29m, exp_alerts: [] }
+      - alertname: SpineNeedsAttention
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: dc1, subject: backups }
+            exp_annotations: { summary: "dc1 has a finding on backups. `spine doctor` says what to do." }

@@ -38,7 +38,11 @@ use self::{
     record::SetName,
 };
 use crate::{
-    Connection, Format, Printing, Streams, exit::Failure, items::EARLIER_LOGINS, limits::PRINTED_ERRORS_MAX,
+    Connection, Format, Printing, Streams,
+    effects::{self, Consent},
+    exit::Failure,
+    items::EARLIER_LOGINS,
+    limits::PRINTED_ERRORS_MAX,
     print,
 };
 
@@ -60,6 +64,8 @@ pub struct Apply {
     /// Accept a path that defines nothing. With --prune, this can remove the whole set
     #[arg(long)]
     allow_empty: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connection: Connection,
     #[command(flatten)]
@@ -116,6 +122,8 @@ impl Apply {
         for warning in plan.steps.iter().flat_map(|step| self.side_effects(step)) {
             let _ = writeln!(streams.err, "warning: {warning}");
         }
+        let planned = write::planned(&plan);
+        streams.announce(&effects::preview(&client, planned).await, self.consent.yes || self.diff)?;
         if self.diff {
             let printed = self.print_diff(streams, &plan);
             return if plan.steps.is_empty() { Ok(printed?) } else { Err(Failure::Differs) };

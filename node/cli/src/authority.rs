@@ -13,6 +13,7 @@ use spine_grant::PublicKey;
 
 use super::{
     Connection, Printing, Streams,
+    effects::{self, Consent},
     exit::Failure,
     governance,
     grant::{Rights, lifetime},
@@ -40,6 +41,8 @@ enum Command {
     Revoke {
         /// Name of the authority
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -75,9 +78,10 @@ impl Authority {
                 let rows: Vec<_> = authorities.into_iter().map(AuthorityReport::from).collect();
                 Ok(print::rows(streams, self.printing.output, &rows)?)
             }
-            Command::Revoke { name } => {
-                let governance = self.connection.client(streams).await?.governance;
-                if governance.revoke_authority(&name).await? {
+            Command::Revoke { name, consent } => {
+                let client = self.connection.client(streams).await?;
+                consent.ask(&client, streams, [effects::revoke_authority(&name)]).await?;
+                if client.governance.revoke_authority(&name).await? {
                     Ok(writeln!(streams.out, "revoked: {name}, with all its grants")?)
                 } else {
                     Err(Failure::NotFound(format!("there is no authority {name:?}")))

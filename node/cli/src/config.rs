@@ -16,6 +16,7 @@ use super::{
         item::{self, Content, Item},
         refuse,
     },
+    effects::{self, Consent},
     exit::Failure,
     items::config_kinds,
     print::{self, Row},
@@ -39,6 +40,8 @@ enum ConfigCommand {
         /// Files with entries in HCL or JSON, directories with them, or - for standard input
         #[arg(required = true, value_name = "PATH")]
         paths: Vec<PathBuf>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Print an entry in JSON
     Read(EntryName),
@@ -48,7 +51,12 @@ enum ConfigCommand {
         kind: Option<String>,
     },
     /// Remove an entry
-    Delete(EntryName),
+    Delete {
+        #[command(flatten)]
+        entry: EntryName,
+        #[command(flatten)]
+        consent: Consent,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -70,8 +78,9 @@ impl Config {
         let client = self.connection.client(streams).await?;
         let (mesh, format) = (&client.mesh, self.printing.output);
         match self.command {
-            ConfigCommand::Write { paths } => write(&client, streams, format, &paths).await,
-            ConfigCommand::Delete(entry) => {
+            ConfigCommand::Write { paths, consent } => write(&client, streams, format, &paths, consent).await,
+            ConfigCommand::Delete { entry, consent } => {
+                consent.ask(&client, streams, [effects::delete_config(&entry.kind, &entry.name)]).await?;
                 let index = mesh.delete_config(&entry.kind, &entry.name).await?;
                 print_index(streams, format, "deleted", index.ok_or_else(|| entry.missing())?)
             }
@@ -101,6 +110,7 @@ async fn write(
     streams: &mut Streams<'_>,
     format: Format,
     paths: &[PathBuf],
+    consent: Consent,
 ) -> Result<(), Failure> {
     let found = files::read(paths, streams)?;
     let mut problems = found.problems;
@@ -121,6 +131,7 @@ async fn write(
     refuse(streams, problems)?;
     warn_of_entries(streams, &items);
     if let [((_, json), _)] = changes[..] {
+        consent.ask(client, streams, [effects::put_config(json)]).await?;
         let index = client.mesh.put_config(json).await?;
         warn_of_outages(client, streams, &items).await;
         return print_index(streams, format, "stored", index);
@@ -133,6 +144,8 @@ async fn write(
             return refuse(streams, problems.collect());
         }
     };
+    let planned: Vec<_> = ordered.iter().map(|(_, json)| effects::put_config(json)).collect();
+    consent.ask(client, streams, planned).await?;
     let mut last = 0;
     for (done, (Item { id, .. }, json)) in ordered.iter().enumerate() {
         // A closed pipe must not stop the writes.

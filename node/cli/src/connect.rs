@@ -85,6 +85,7 @@ impl Connect {
         match command {
             ConnectCommand::Envoy(mut sidecar) => {
                 sidecar.envoy.validate()?;
+                sidecar.envoy.prepare(&client, streams).await;
                 if sidecar.node.is_none() {
                     sidecar.node = sidecar.node_on_host(&client, &connection).await?;
                 }

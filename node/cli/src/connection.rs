@@ -1,6 +1,7 @@
 //! Connection of a command to its cluster. Each setting comes from its flag, or else from its variable, or
 //! else from the context.
 
+mod member;
 mod options;
 mod ports;
 
@@ -8,9 +9,10 @@ use std::{path::PathBuf, time::Duration};
 
 use spine_client::{Builder, Client, Context, Error, TlsFiles, read_token_file};
 
+pub(crate) use self::member::MemberClient;
 use crate::{
     Streams, context,
-    exit::{Failure, tls_error},
+    exit::{Failure, is_starting, tls_error},
     known_servers::{self, KnownServers},
     login::ContextLogin,
 };
@@ -19,6 +21,8 @@ use crate::{
 pub(crate) const ADDR_DEFAULT: &str = "127.0.0.1:8502";
 /// Longest search for a server that answers. It is enough to pass over two hung ones.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between two questions to a server that is starting.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options for the connection to a cluster.
 #[derive(Clone, Debug)]
@@ -118,6 +122,21 @@ impl Connection {
         Ok(if self.stale { client.stale() } else { client })
     }
 
+    /// Waits while the servers say that they are starting. A proxy is started beside them, as after a reboot, and nobody
+    /// is there to run its command again.
+    pub(crate) async fn await_start(client: &Client, streams: &mut Streams<'_>) {
+        let mut has_told = false;
+        while let Err(error @ Error::Unreachable(reason)) = &client.members.server_status().await
+            && is_starting(reason)
+        {
+            if !std::mem::replace(&mut has_told, true) {
+                // A closed pipe must not stop the proxy.
+                let _ = writeln!(streams.err, "note: waiting for a server that is starting: {error}");
+            }
+            tokio::time::sleep(START_POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns the given addresses, or those of the native API if they turn out to be other ports.
     pub(crate) async fn native_addresses(&self, streams: &mut Streams<'_>) -> Result<String, Failure> {
         self.context()?;
@@ -144,7 +163,7 @@ impl Connection {
     /// The credential would go in plain text to a server that has TLS.
     pub(crate) fn client_for_member(&self, lister: &Client, address: &str) -> Result<Client, Error> {
         if lister.needs_agent() && lister.servers().iter().all(|given| given != address) {
-            let text = "this asks servers directly, which needs TLS; use a context, or give a server's --addr and --ca-file";
+            let text = "servers before 0.7 must be asked directly, which needs TLS; use a context, or give a server's --addr and --ca-file";
             return Err(Error::Config(text.into()));
         }
         self.client_for(address)

@@ -1,6 +1,7 @@
 //! `spine context`: keeps named clusters with their addresses, CA and credential.
 
 mod add;
+pub(crate) mod trust;
 mod variables;
 
 use std::{env, fs, time::Duration};
@@ -51,7 +52,7 @@ enum ContextCommand {
         /// Name of the context
         name: String,
     },
-    /// Fetch the present CAs and addresses of a cluster that was added by an invitation
+    /// Fetch the present CAs of a cluster, and its addresses if it was added by an invitation
     Refresh {
         #[command(flatten)]
         chosen: Chosen,
@@ -184,10 +185,14 @@ fn remove(name: &str, streams: &mut Streams<'_>) -> Result<(), Failure> {
 async fn refresh(context: &Context, also: &[String], streams: &mut Streams<'_>) -> Result<(), Failure> {
     let name = context.name();
     let Some((directory, _)) = enrolled(context)? else {
-        return Err(Failure::Usage(format!(
-            "the context {name} wasn't added by an invitation, so there is nothing to fetch; its settings are in {}",
-            context.file().display()
-        )));
+        if !also.is_empty() {
+            return Err(Failure::Usage(format!(
+                "--addr: the servers of {name} are those in {}",
+                context.file().display()
+            )));
+        }
+        trust::refresh(context).await?;
+        return Ok(writeln!(streams.out, "the context {name} has the cluster's present CAs")?);
     };
     let enrolled = spine_identity::renew(&directory, also).await?;
     add::write_settings(&directory, &enrolled)?;

@@ -15,7 +15,7 @@ use clap::Args;
 use flate2::{Compression, write::GzEncoder};
 use futures::future::join_all;
 use serde_json::json;
-use spine_client::{Error, proto as v1};
+use spine_client::{Client, Error, proto as v1};
 use spine_replica::world::clock::{Clock, OsClock};
 
 use super::{
@@ -54,8 +54,10 @@ impl Debug {
             let problem = format!("{} already exists; choose another --file", self.file.display());
             return Err(Failure::Other(problem));
         }
-        let facts = doctor::gather(&self.connection, streams).await?;
-        let responses = join_all(facts.servers.iter().take(SERVERS_MAX).map(|server| self.ask(server))).await;
+        let client = self.connection.clone().consistent().client(streams).await?;
+        let facts = doctor::gather_with(&client, &self.connection).await?;
+        let asked = facts.servers.iter().take(SERVERS_MAX).map(|server| self.ask(&client, server));
+        let responses = join_all(asked).await;
         let parts = parts(&facts, &responses)?;
         let bytes = pack(&parts)?;
         let messages: &mut dyn Write = if is_output {
@@ -85,10 +87,10 @@ impl Debug {
         Ok(())
     }
 
-    async fn ask(&self, server: &ServerFacts) -> Result<v1::DebugResponse, Error> {
+    async fn ask(&self, client: &Client, server: &ServerFacts) -> Result<v1::DebugResponse, Error> {
         // A server that couldn't be asked before isn't asked again.
         server.answer.as_ref().map_err(Clone::clone)?;
-        self.connection.client_for(&server.address)?.admin.debug().await
+        self.connection.member(client, &server.member.name, &server.address).debug().await
     }
 }
 

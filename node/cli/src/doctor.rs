@@ -27,7 +27,7 @@ use self::finding::Verdict;
 pub(super) use self::{
     cluster_facts::{ClusterFacts, ServerFacts},
     diagnose::{diagnose, memory_warnings},
-    gather::gather,
+    gather::{gather, gather_with},
 };
 use super::{Connection, Format, Printing, Streams, exit::Failure, print};
 

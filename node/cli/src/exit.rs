@@ -157,6 +157,12 @@ pub(super) fn is_not_serving(error: &Error) -> bool {
     matches!(error, Error::Unreachable(reason) if reason.status().is_none_or(|status| status.source().is_none()))
 }
 
+/// Returns true if a server runs, but says that it doesn't serve yet.
+pub(crate) fn is_starting(reason: &spine_client::Reason) -> bool {
+    let code = reason.status().and_then(|status| status.metadata().get("spine-code"));
+    code.is_some_and(|code| code == "not_ready")
+}
+
 /// Joins a text to one line, because scripts read errors line by line.
 fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")

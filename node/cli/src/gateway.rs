@@ -94,6 +94,9 @@ impl Gateway {
             self.envoy.validate()?;
         }
         let client = self.connection.client(streams).await?;
+        if !self.store_only {
+            self.envoy.prepare(&client, streams).await;
+        }
         let stored = client.mesh.get_config(KIND, self.name.as_str()).await?;
         match stored {
             Some(stored) if self.routes.is_empty() => self.check_port(&content(&stored))?,

@@ -8,9 +8,10 @@ use spine_client::{Client, Error, proto as v1};
 use spine_core::WallTime;
 use spine_identity::Role;
 
-use self::departure::{Departure, KeptGrants};
+use self::departure::{Departure, Ending, KeptGrants};
 use crate::{
     Connection, Printing, Streams,
+    effects::{self, Consent, Planned},
     exit::Failure,
     print::{self, Row},
 };
@@ -30,22 +31,31 @@ pub struct Identity {
 enum IdentityCommand {
     /// List the servers, hosts and operators
     List,
-    /// End the identity of a host, an operator or a linked cluster. An operator's grants and open invitations end with it
+    /// End the identity of a host, an operator or a linked cluster, or the logins of a person. Grants that an operator
+    /// has signed end too, and so do the open invitations that they or the person have made
     Revoke(Revoke),
 }
 
 #[derive(Args, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options of the command")]
 struct Revoke {
     /// Role
     role: RevokedRole,
-    /// Name of the host's node, of the operator or of the cluster
+    /// Name of the host's node, of the operator or of the cluster; for a person METHOD/SUBJECT, or METHOD/NAME while
+    /// they are logged in
     name: String,
     #[command(flatten)]
     kept: KeptGrants,
-    /// Delete the tokens that the operator has made, too
+    /// Delete the tokens that they have made, too
     #[arg(long)]
     end_tokens: bool,
-    /// Don't ask before credentials in use end
+    /// Revoke the authorities that they have registered, too, with all their grants
+    #[arg(long)]
+    end_authorities: bool,
+    /// Change nothing, and name all that stems from them
+    #[arg(long)]
+    dry_run: bool,
+    /// Don't ask if this ends something that is in use
     #[arg(long)]
     yes: bool,
 }
@@ -54,6 +64,8 @@ struct Revoke {
 enum RevokedRole {
     Host,
     Operator,
+    /// Somebody who logs in with a browser
+    Person,
     Cluster,
     #[value(hide = true)]
     Server,
@@ -80,7 +92,8 @@ impl Revoke {
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let (name, has_options) = (&self.name, self.end_tokens || !self.kept.is_empty());
+        let (name, has_options) =
+            (&self.name, self.end_tokens || self.end_authorities || self.dry_run || !self.kept.is_empty());
         let role = match self.role {
             RevokedRole::Server => {
                 return Err(Failure::Usage(format!(
@@ -89,39 +102,69 @@ impl Revoke {
             }
             RevokedRole::Host | RevokedRole::Cluster if has_options => {
                 return Err(Failure::Usage(
-                    "only an operator has grants and tokens to keep or to end".into(),
+                    "only operators and persons have grants and tokens to name, to keep or to end".into(),
                 ));
+            }
+            RevokedRole::Person if !name.contains('/') || !self.kept.is_empty() => {
+                return Err(Failure::Usage("name a person as METHOD/SUBJECT, without grants to keep".into()));
+            }
+            RevokedRole::Person => {
+                let departure = Departure::read(connection, client, name).await.map_err(|error| match error {
+                    Error::Refused(refusal) if refusal.not_found => Failure::NotFound(format!(
+                        "nobody has logged in with a browser as {name}; `spine token list` shows other logins and the creators of \
+                         tokens, and `spine token delete` ends them"
+                    )),
+                    error => error.into(),
+                })?;
+                return self.revoke_human(&departure, client, streams).await;
             }
             RevokedRole::Host => Role::Host,
             RevokedRole::Cluster => Role::Cluster,
             RevokedRole::Operator => match Departure::read(connection, client, name).await {
-                Ok(departure) => return self.revoke_operator(&departure, client, streams).await,
+                Ok(departure) => return self.revoke_human(&departure, client, streams).await,
                 // Servers before release 0.6.0 know nothing more about an operator.
                 Err(Error::Refused(refusal)) if !has_options && !refusal.not_found => Role::Operator,
                 Err(error) => return Err(Failure::or_not_found(error)),
             },
         };
+        let lost = match role {
+            // Its instances fail when its lease ends, which hits the same callers as a maintenance.
+            Role::Host => Some(effects::maintenance(name.clone(), None)),
+            Role::Cluster => {
+                Some(Planned::SetExport(v1::SetExportRequest { cluster: name.clone(), services: Vec::new() }))
+            }
+            _ => None,
+        };
+        Consent { yes: self.yes }.ask(client, streams, lost).await?;
         client.identities().revoke(role.into(), name).await.map_err(Failure::or_not_found)?;
         Ok(writeln!(streams.out, "revoked the {} {name}", role.as_str())?)
     }
 
-    async fn revoke_operator(
+    async fn revoke_human(
         &self,
         departure: &Departure,
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
+        if departure.is_person() != matches!(self.role, RevokedRole::Person) {
+            let role = if departure.is_person() { "person" } else { "operator" };
+            return Err(Failure::NotFound(format!(
+                "{0} has another role; run `spine identity revoke {role} {0}`",
+                self.name
+            )));
+        }
+        let ending = Ending { tokens: self.end_tokens, authorities: self.end_authorities };
         let kept = departure.kept(&self.kept)?;
         let mut effects = departure.ending_grants(&kept);
-        effects.extend(departure.ending_tokens().filter(|_| self.end_tokens));
-        streams.announce(&effects, self.yes)?;
-        departure.end_own_invitations(client, streams).await?;
-        client.identities().revoke_operator(&self.name, kept).await.map_err(Failure::or_not_found)?;
-        writeln!(streams.out, "revoked the operator {}", self.name)?;
-        if self.end_tokens {
-            departure.end_tokens(client, streams).await?;
+        effects.extend(departure.ending_credentials(ending));
+        streams.announce(&effects, self.yes || self.dry_run)?;
+        if self.dry_run {
+            departure.report_remains(ending, streams)?;
+            return Ok(writeln!(streams.out, "nothing was changed")?);
         }
-        departure.report(self.end_tokens, streams)
+        departure.end(kept, client, streams).await?;
+        departure.end_credentials(ending, client, streams).await?;
+        departure.report_remains(ending, streams)
     }
 }
 

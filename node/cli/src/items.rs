@@ -174,7 +174,7 @@ pub(crate) fn warnings(response: &v1::PutObjectResponse) -> impl Iterator<Item =
     let of_method = object.filter(|it| lacks_audience(&it.object)).map(|_| {
         "without BoundAudiences (--audience), pods log in with tokens that are valid for the Kubernetes API".to_owned()
     });
-    of_fields.chain(of_selector).chain(of_method)
+    of_fields.chain(of_selector).chain(of_method).chain(response.warnings.clone())
 }
 
 /// True for an auth method of Kubernetes that takes the pods' own tokens.

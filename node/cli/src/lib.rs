@@ -22,6 +22,7 @@ mod connection;
 mod context;
 mod debug;
 mod doctor;
+mod effects;
 mod exit;
 mod facts;
 mod gateway;

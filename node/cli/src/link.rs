@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Connection, Format, Printing, Streams, duration,
+    effects::{Consent, Planned},
     exit::Failure,
     print::{self, Row},
 };
@@ -53,6 +54,8 @@ enum LinkCommand {
         /// Names of services, and prefixes with * at their end, that replace the present ones
         #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = pattern, requires = "cluster")]
         services: Vec<String>,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -105,7 +108,11 @@ impl Link {
                     "note: its identity at the other cluster ends with `spine identity revoke cluster` there"
                 )?)
             }
-            LinkCommand::Export { cluster, services } => {
+            LinkCommand::Export { cluster, services, consent } => {
+                let changed = cluster.clone().filter(|_| !services.is_empty());
+                let planned =
+                    changed.map(|cluster| v1::SetExportRequest { cluster, services: services.clone() });
+                consent.ask(&client, streams, planned.map(Planned::SetExport)).await?;
                 export(&client, cluster, services, format, streams).await
             }
         }

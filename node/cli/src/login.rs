@@ -71,6 +71,10 @@ impl Login {
             if let Some(login) = of_context.filter(|_| file.is_none()) {
                 let expires = WallTime(token.expires_ms.unwrap_or(u64::MAX));
                 login.store(&token.secret, expires)?;
+                if let Some(context) = self.connection.context()? {
+                    // The CAs that it has still work, and the next login tries again.
+                    let _ = crate::context::trust::refresh(context).await;
+                }
                 return Ok(writeln!(streams.out, "logged in as {} until {expires}", person.name)?);
             }
             token

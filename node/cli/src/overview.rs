@@ -48,6 +48,8 @@ struct FindingRow {
     subject: String,
     status: &'static str,
     text: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    remedy: String,
 }
 
 #[derive(Clone, Copy, Serialize)]
@@ -84,6 +86,7 @@ impl From<v1::GetOverviewResponse> for OverviewReport {
             status: word(it.status()),
             subject: it.subject,
             text: it.text,
+            remedy: it.remedy,
         };
         let failure = |it: v1::FailingSubject| FailureRow {
             status: word(it.status()),
@@ -120,6 +123,9 @@ impl OverviewReport {
         let findings: Vec<_> =
             self.findings.iter().cloned().chain([instances(self.instances, stale)]).collect();
         print::rows(streams, Format::Table, &findings)?;
+        for row in findings.iter().filter(|row| !row.remedy.is_empty()) {
+            print::line(streams, &[format!("{}: {}", row.subject, row.remedy)])?;
+        }
         writeln!(streams.out)?;
         let (planned, failures): (Vec<_>, Vec<_>) =
             self.failures.iter().cloned().partition(|row| row.state == "maintenance");
@@ -170,7 +176,7 @@ fn instances(counts: Option<InstanceCounts>, stale: bool) -> FindingRow {
             }
         }
     };
-    FindingRow { subject: "instances".into(), status, text }
+    FindingRow { subject: "instances".into(), status, text, remedy: String::new() }
 }
 
 fn word(status: v1::Status) -> &'static str {
@@ -290,12 +296,12 @@ mod tests {
         let change = v1::DescribedChange { text: text(), output: text(), ..Default::default() };
         let shown = printed(v1::GetOverviewResponse {
             server: text(),
-            findings: vec![v1::OverviewFinding { subject: text(), status: 0, text: text() }],
+            findings: vec![v1::OverviewFinding { subject: text(), status: 0, text: text(), remedy: text() }],
             failures: vec![failure(String::new()), v1::FailingSubject { service: text(), ..failure(text()) }],
             history: Some(v1::ChangeHistory { changes: vec![change], ..Default::default() }),
             ..Default::default()
         });
         assert!(!shown.contains(['\u{202e}', '\u{9b}', '\x1b']), "{shown:?}");
-        assert_eq!(shown.matches("a·b·c·d").count(), 12, "{shown}");
+        assert_eq!(shown.matches("a·b·c·d").count(), 14, "{shown}");
     }
 }

@@ -10,6 +10,7 @@
 //!
 //! *Invariant: a step passes only on evidence. What can't be read or measured is waited for, and then is a failure.*
 
+mod capacity;
 mod check;
 mod cluster;
 mod plan;
@@ -51,6 +52,13 @@ pub struct Rollout {
     /// Time for which each step is watched
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     every: Duration,
+    /// Part of a version's instances that calls must reach before it gains traffic. It refers to the most that the
+    /// version has had during the rollout, without those in maintenance
+    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(..=100))]
+    min_healthy: u8,
+    /// Time for which the rollout waits for that
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
+    ready_within: Duration,
     #[command(flatten)]
     check: Check,
     /// Set the protocol of the service. One with sidecars needs one of these
@@ -64,6 +72,8 @@ pub struct Rollout {
 enum Stop {
     /// The first shares are restored.
     Failed(String),
+    /// The same without any wait, because a person has asked for it.
+    Interrupted,
     /// The split stays as it is.
     Left(Failure),
 }
@@ -81,7 +91,7 @@ impl From<Failure> for Stop {
 impl From<Signal> for Stop {
     fn from(signal: Signal) -> Self {
         if signal == Signal::INT {
-            return Self::Failed("it was interrupted".into());
+            return Self::Interrupted;
         }
         Self::Left(Failure::Other(
             "the rollout was stopped, and the shares stay; run it again to go on".into(),
@@ -113,17 +123,34 @@ impl Rollout {
                     say(streams.out, &format!("{} has {last} % of {}", progress.to, self.service));
                     Ok(())
                 }
-                Err(Stop::Failed(reason)) => Err(roll_back(&cluster, &progress, &reason, streams).await),
-                Err(Stop::Left(failure)) => Err(failure),
+                Err(Stop::Failed(reason)) => {
+                    Err(self.roll_back(&cluster, &progress, &reason, self.ready_within, streams).await)
+                }
+                Err(Stop::Interrupted) => Err(self
+                    .roll_back(&cluster, &progress, "it was interrupted", Duration::ZERO, streams)
+                    .await),
+                Err(Stop::Left(failure)) => {
+                    cluster.record_stop(&progress).await;
+                    Err(failure)
+                }
             }
         };
         tokio::select! {
             ended = ending => ended,
-            _ = signals.next() => Err(self.abandoned()),
+            _ = signals.next() => {
+                cluster.record_stop(&progress).await;
+                Err(self.abandoned())
+            }
         }
     }
 
-    /// Error after a second signal, which waits for nothing.
+    /// Longest time of a step by the options. It may wait for the new version, and then for the old one.
+    fn step_time_max(&self) -> Duration {
+        let for_data = if self.check.is_given() { self.check.data_within } else { Duration::ZERO };
+        self.every.saturating_add(for_data).saturating_add(self.ready_within.saturating_mul(2))
+    }
+
+    /// Error after a second signal, which waits for no rollback.
     fn abandoned(&self) -> Failure {
         Failure::Other(format!("it was stopped; `spine split {}` shows the shares", self.service))
     }
@@ -136,9 +163,15 @@ impl Rollout {
         signals: &mut Signals,
         streams: &mut Streams<'_>,
     ) -> Result<(), Stop> {
-        let mut has_passed = BTreeSet::new();
+        let mut observer = Observer {
+            cluster,
+            progress,
+            ready_within: self.ready_within,
+            has_served: BTreeSet::new(),
+            short_since: None,
+        };
         for (number, percent) in (1..).zip(steps) {
-            until_signal(signals, look(cluster, progress, &mut has_passed)).await?;
+            until_signal(signals, observer.await_enough(streams)).await?;
             let step = progress.at(*percent);
             let mut storing = pin!(cluster.store(&step));
             let index = tokio::select! {
@@ -159,11 +192,55 @@ impl Rollout {
                 self.await_verdict(&step, streams).await
             };
             tokio::select! {
-                Err(stop) = watch(cluster, progress, &mut has_passed) => return Err(stop),
+                Err(stop) = observer.watch() => return Err(stop),
                 judged = until_signal(signals, judging) => judged?,
             }
         }
-        until_signal(signals, look(cluster, progress, &mut has_passed)).await
+        until_signal(signals, observer.await_enough(streams)).await
+    }
+
+    /// Restores the first shares, if their versions can take the calls `within` some time. Returns the command's error.
+    async fn roll_back(
+        &self,
+        cluster: &Cluster,
+        progress: &Progress,
+        reason: &str,
+        within: Duration,
+        streams: &mut Streams<'_>,
+    ) -> Failure {
+        let (first, began) = (listed(&progress.first), Instant::now());
+        say(streams.out, &format!("going back to {first}"));
+        let restoring = async {
+            let mut has_told = false;
+            while let Some(problem) = cluster.obstacle_to_rollback(progress).await? {
+                if began.elapsed() >= within {
+                    return Err(Failure::Other(problem));
+                }
+                if !std::mem::replace(&mut has_told, true) {
+                    say(streams.out, &format!("waiting, because {problem}"));
+                }
+                sleep(LOOK_EVERY).await;
+                cluster.check_is_own(progress).await?;
+            }
+            cluster.finish(progress, &progress.first).await
+        };
+        match restoring.await {
+            Ok(index) => {
+                if let Err(failure) = cluster.await_proxies(index, streams).await {
+                    say(streams.err, &format!("warning: {}", failure.line().unwrap_or_default()));
+                }
+                Failure::Other(format!("rolled back to {first}, because {reason}"))
+            }
+            Err(failure) => {
+                cluster.record_stop(progress).await;
+                Failure::Other(format!(
+                    "the rollout has stopped, because {reason}. It is not rolled back to {first}: {}. To go back all the \
+                     same, run `spine split {} {first}`; to go on, run the rollout again",
+                    failure.line().unwrap_or_default(),
+                    self.service
+                ))
+            }
+        }
     }
 
     /// Waits for the time of a step, and for a check at its end that passes.
@@ -203,57 +280,62 @@ async fn until_signal(
     }
 }
 
-async fn watch(
-    cluster: &Cluster,
-    progress: &Progress,
-    has_passed: &mut BTreeSet<String>,
-) -> Result<Infallible, Stop> {
-    loop {
-        sleep(LOOK_EVERY).await;
-        look(cluster, progress, has_passed).await?;
-    }
+/// Watches the split and the health of the new version.
+struct Observer<'a> {
+    cluster: &'a Cluster,
+    progress: &'a Progress,
+    ready_within: Duration,
+    /// Instances that were healthy. One that is only starting is critical too.
+    has_served: BTreeSet<String>,
+    /// Time since which the version has too few instances.
+    short_since: Option<Instant>,
 }
 
-/// Fails if the split is somebody else's, or the new version is ill. `has_passed` collects its instances that were
-/// healthy, because one that is only starting is critical too.
-async fn look(cluster: &Cluster, progress: &Progress, has_passed: &mut BTreeSet<String>) -> Result<(), Stop> {
-    cluster.check_is_own(progress).await?;
-    let health = patiently(|| cluster.health(&progress.to)).await?;
-    if let Some(instance) = health.failing.intersection(has_passed).next() {
-        return Err(Stop::Failed(format!("the instance {instance} of {} has turned critical", progress.to)));
+impl Observer<'_> {
+    async fn watch(&mut self) -> Result<Infallible, Stop> {
+        loop {
+            sleep(LOOK_EVERY).await;
+            self.look().await?;
+        }
     }
-    health.check_serves(&progress.to).map_err(Stop::Failed)?;
-    has_passed.extend(health.passing);
-    Ok(())
-}
 
-/// Restores the first shares, if that is safe. Returns the error of the command.
-async fn roll_back(
-    cluster: &Cluster,
-    progress: &Progress,
-    reason: &str,
-    streams: &mut Streams<'_>,
-) -> Failure {
-    let first = listed(&progress.first);
-    say(streams.out, &format!("going back to {first}"));
-    let restoring = async {
-        match cluster.obstacle_to_rollback(progress).await? {
-            Some(problem) => Err(Failure::Other(problem)),
-            None => cluster.finish(progress, &progress.first).await,
+    async fn await_enough(&mut self, streams: &mut Streams<'_>) -> Result<(), Stop> {
+        let Some(shortage) = self.look().await? else { return Ok(()) };
+        say(streams.out, &format!("waiting, because {shortage}"));
+        while self.look().await?.is_some() {
+            sleep(LOOK_EVERY).await;
         }
-    };
-    match restoring.await {
-        Ok(index) => {
-            if let Err(failure) = cluster.await_proxies(index, streams).await {
-                say(streams.err, &format!("warning: {}", failure.line().unwrap_or_default()));
-            }
-            Failure::Other(format!("rolled back to {first}, because {reason}"))
+        Ok(())
+    }
+
+    /// Returns the reason why the new version may not gain traffic yet. Fails if the split is somebody else's, if that
+    /// reason has lasted too long, or if it is a failure.
+    async fn look(&mut self) -> Result<Option<String>, Stop> {
+        let Self { cluster, progress, .. } = *self;
+        cluster.check_is_own(progress).await?;
+        let health = patiently(|| cluster.health(&progress.to)).await?;
+        let shortage = health.check_has_enough(&progress.to, cluster.min_healthy).err();
+        let failed = health.failing.intersection(&self.has_served).next().cloned();
+        self.has_served.extend(health.serving.iter().cloned());
+        let Some(shortage) = shortage else {
+            self.short_since = None;
+            return Ok(None);
+        };
+        if let Some(instance) = failed {
+            return Err(Stop::Failed(format!(
+                "the instance {instance} of {} has turned critical, and {shortage}",
+                progress.to
+            )));
         }
-        Err(failure) => Failure::Other(format!(
-            "the rollout has stopped, because {reason}. It is not rolled back to {first}: {}. Set the shares with `spine \
-             split`, or run it again to go on",
-            failure.line().unwrap_or_default()
-        )),
+        // Without any instance the others get its calls, and a check would judge those.
+        health.check_serves(&progress.to).map_err(Stop::Failed)?;
+        if self.short_since.get_or_insert_with(Instant::now).elapsed() >= self.ready_within {
+            return Err(Stop::Failed(format!(
+                "after {} {shortage}",
+                humantime::format_duration(self.ready_within)
+            )));
+        }
+        Ok(Some(shortage))
     }
 }
 

@@ -224,7 +224,7 @@ async fn wait_for_backup(
     let schedule = async || {
         let leader =
             client.members.list().await?.into_iter().find(|member| member.leader).ok_or(Error::NoLeader)?;
-        let diagnosis = connection.client_for_member(client, &leader.grpc_address)?.admin.diagnose().await?;
+        let diagnosis = connection.member(client, &leader.name, &leader.grpc_address).diagnose().await?;
         Ok::<_, Error>(diagnosis.upkeep.and_then(|upkeep| upkeep.backups))
     };
     let end = Instant::now() + PATIENCE;

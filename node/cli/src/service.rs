@@ -16,6 +16,7 @@ use spine_client::{
 use self::placement::{Placement, is_foreign, is_loopback};
 use super::{
     Connection, Format, Printing, Streams, duration,
+    effects::{self, Consent},
     exit::Failure,
     history::History,
     outages, print,
@@ -46,6 +47,8 @@ enum ServiceCommand {
         /// Name of its node [default: the agent's host, or any server's node that has the instance]
         #[arg(long)]
         node: Option<String>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Report the status of an instance that has a check with --ttl
     Heartbeat(Heartbeat),
@@ -202,7 +205,12 @@ impl Service {
         match self.command {
             ServiceCommand::Register(arguments) => register(&client, streams, format, *arguments).await,
             ServiceCommand::Update(arguments) => arguments.run(&client, streams, format).await,
-            ServiceCommand::Deregister { id, node } => {
+            ServiceCommand::Deregister { id, node, consent } => {
+                let meant = match &node {
+                    Some(node) => node.clone(),
+                    None => effects::default_node(&client).await,
+                };
+                consent.ask(&client, streams, [effects::deregister(&meant, &id)]).await?;
                 deregister(&client, streams, format, &id, node.as_deref()).await
             }
             ServiceCommand::Heartbeat(arguments) => heartbeat(&client, streams, format, arguments).await,

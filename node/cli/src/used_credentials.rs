@@ -32,10 +32,10 @@ impl UsedCredentials {
     /// None of them has answered.
     pub(crate) async fn read(connection: &Connection, client: &Client) -> Result<Self, Error> {
         let members = client.stale().members.list().await?;
-        let ask = async |address: &str| {
-            connection.client_for_member(client, address)?.governance.used_credentials().await
+        let ask = async |member: &v1::Member| {
+            connection.member(client, &member.name, &member.grpc_address).used_credentials().await
         };
-        let answers = join_all(members.iter().map(|member| ask(&member.grpc_address))).await;
+        let answers = join_all(members.iter().map(ask)).await;
         let silent = members.iter().zip(&answers).filter(|(_, answer)| answer.is_err());
         let mut unasked: Vec<_> = silent.map(|(member, _)| member.name.clone()).collect();
         let mut seen: Vec<_> = answers.into_iter().flatten().flatten().collect();

@@ -199,6 +199,8 @@ pub enum Feature {
     SilentHostsLeaveLookups,
     /// A short TTL check outlasts a change of server, if the agent of its host reports a miss itself.
     AgentsReportMisses,
+    /// Authorities record their creator, and a creator may be a person who has logged in with a browser.
+    AllPeopleAreCreators,
 }
 
 impl Feature {
@@ -297,7 +299,8 @@ impl Feature {
             | Self::UnheardDrainsLast
             | Self::RegistrationsHaveAReserve
             | Self::SilentHostsLeaveLookups
-            | Self::AgentsReportMisses => 10,
+            | Self::AgentsReportMisses
+            | Self::AllPeopleAreCreators => 10,
         }
     }
 }

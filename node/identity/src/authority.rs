@@ -356,7 +356,7 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let id = hex::encode(&sha256(key.public_key_raw())[..4]);
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, format!("Spine cluster CA {id}"));
+    params.distinguished_name.push(DnType::CommonName, format!("{} {id}", crate::CA_NAME));
     params
 }
 

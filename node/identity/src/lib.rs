@@ -36,6 +36,10 @@ pub use self::{
     private_file::{update_private, write_private},
 };
 
+/// Beginning of the common name of each cluster's CA.
+#[doc(hidden)]
+pub const CA_NAME: &str = "Spine cluster CA";
+
 /// Items that only Spine's own crates use. They may change with any release.
 #[doc(hidden)]
 pub mod internal {

@@ -64,8 +64,10 @@ impl RecoveryFile {
 
     fn parse(text: &str) -> Result<Self, &'static str> {
         const DAMAGED: &str = "a key in it is cut or mistyped; take another copy of the recovery file";
+        // A password manager or a terminal may have indented or padded the lines.
+        let text = &text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>();
         let all = |prefix| -> Result<Vec<[u8; 32]>, _> {
-            let lines = text.lines().filter_map(|line| line.trim().strip_prefix(prefix));
+            let lines = text.lines().filter_map(|line| line.strip_prefix(prefix));
             lines.map(|line| decode(line).and_then(|key| key.try_into().ok()).ok_or(DAMAGED)).collect()
         };
         let mut file = Self {

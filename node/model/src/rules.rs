@@ -134,7 +134,8 @@ impl Parser<'_> {
     /// Reads the rule for a resource without names, or the rules for names of a resource.
     fn rule(&mut self) -> Result<(), RulesError> {
         let keyword = self.keyword();
-        if let Some(resource) = find(&UNNAMED, &keyword) {
+        // Errors and grants call that right `governance`.
+        if let Some(resource) = find(&UNNAMED, if keyword == "governance" { "acl" } else { &keyword }) {
             return self.unnamed(resource);
         }
         let (word, is_prefix) = match keyword.strip_suffix("_prefix") {

@@ -51,6 +51,9 @@ pub mod cut_off;
 pub mod draw;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
+pub mod effects;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod excess;
 #[doc(hidden)]
 pub mod fair;

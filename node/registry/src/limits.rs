@@ -122,3 +122,15 @@ pub const USED_CREDENTIALS_MAX: usize = 4_096;
 pub const PROVIDER_CALLS_MAX: usize = 8;
 /// Instances of services with a split or a resolver that an overview examines for whether callers reach them.
 pub const OUTAGE_INSTANCES_MAX: usize = 20_000;
+
+/// Changes whose effect one request may ask for.
+pub const PREVIEWED_CHANGES_MAX: usize = 256;
+/// Work of the changes of one preview, in steps. The removal of a config entry counts as a whole command, though it
+/// mostly takes far less.
+pub const PREVIEW_WORK_MAX: u64 = 20 * spine_core::limits::COMMAND_WORK_MAX;
+/// Effects of one kind that a preview names. The others are counted.
+pub const EFFECTS_NAMED_MAX: usize = 10;
+/// Calls in the mesh, and changed tokens, that a preview examines. It says so if there are more.
+pub const EFFECTS_EXAMINED_MAX: usize = 1_000;
+/// Instances whose repeated registrations a server remembers, if they have nothing that would end them.
+pub const UNEXPIRING_INSTANCES_MAX: usize = 1_000;

@@ -1,9 +1,12 @@
 //! Overview: the state of the cluster, what is failing, and the latest changes. The web page and the native
-//! API show the same.
+//! API show the same, and the metric `spine_findings` counts it. `spine doctor` shows the findings of [`unfinished()`],
+//! and judges backups and certificates by the rules in `upkeep`.
 
 mod clients;
 mod links;
+mod repeats;
 mod servers;
+mod unfinished;
 mod upkeep;
 
 use std::time::Duration;
@@ -17,7 +20,9 @@ use tokio::time::timeout;
 
 pub use self::{
     clients::{busiest_clients, clients},
-    upkeep::{Backups, Certificate, Upkeep},
+    repeats::Repeats,
+    unfinished::unfinished,
+    upkeep::{Backups, Certificate, MESH_ROOT_WARN, Upkeep},
 };
 use crate::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, View,
@@ -39,7 +44,7 @@ pub struct Overview {
     pub cluster: Finding,
     /// Servers that can be restarted now.
     pub restart: Finding,
-    /// Mass failure, certificates, backups and links.
+    /// Mass failure, certificates, backups, links, a full state, and what was left unfinished.
     pub upkeep: Vec<Finding>,
     /// Present numbers of instances and sidecars. `None` unless the sender may read all services and nodes.
     pub instances: Option<InstanceCounts>,
@@ -68,11 +73,22 @@ pub struct Finding {
     pub status: Option<Status>,
     /// Text in lower case, without a full stop.
     pub text: String,
+    /// Advice, in the same form. Empty if the text needs none.
+    pub remedy: String,
 }
 
 impl Finding {
     fn new(subject: &'static str, status: impl Into<Option<Status>>, text: impl Into<String>) -> Self {
-        Self { subject, status: status.into(), text: text.into() }
+        Self { subject, status: status.into(), text: text.into(), remedy: String::new() }
+    }
+
+    fn with_remedy(self, remedy: impl Into<String>) -> Self {
+        Self { remedy: remedy.into(), ..self }
+    }
+
+    /// Text with its advice.
+    pub fn sentence(&self) -> String {
+        if self.remedy.is_empty() { self.text.clone() } else { format!("{}; {}", self.text, self.remedy) }
     }
 }
 
@@ -95,11 +111,12 @@ pub async fn ask_leader(registry: &dyn Registry, view: &View) -> Option<ServersR
 /// Reads need a credential, and the sender has no valid one.
 pub fn of(
     view: &View,
-    status: &NodeStatus,
+    registry: &dyn Registry,
     servers: Option<&ServersReport>,
     upkeep: Option<&Upkeep>,
     changes: usize,
 ) -> Result<Overview, Error> {
+    let status = &registry.status();
     let failures = view.ask(&Failures)?.value;
     let sees_all = CountsUntil::needs().iter().all(|need| view.would_allow(need));
     let counts = sees_all.then(|| view.ask(&CountsUntil(view.wall()))).transpose()?;
@@ -119,6 +136,8 @@ pub fn of(
     } else {
         upkeep::SUBJECTS.map(|subject| Finding::new(subject, None, NEEDS_RIGHT)).into()
     };
+    upkeep.splice(..0, full_state(view, registry));
+    upkeep.extend(unfinished(view, registry));
     let outages = outages::all(view, &status.datacenter, &failures.summaries, OUTAGE_INSTANCES_MAX);
     if outages.unexamined > 0 {
         let text = format!("unknown whether callers reach {} services", outages.unexamined);
@@ -140,7 +159,7 @@ pub fn of(
 }
 
 /// Finding for an operator while the cluster refuses new data.
-pub fn full_state(view: &View, registry: &dyn Registry) -> Option<Finding> {
+fn full_state(view: &View, registry: &dyn Registry) -> Option<Finding> {
     let status = registry.status();
     let remedy = if status.state_bytes > status.state_quota {
         "raise --state-quota-bytes"

@@ -42,6 +42,37 @@ impl View {
         Self { state, cx: cx.clone(), access: access.clone(), waits_beyond: None, link: None }
     }
 
+    /// Views of this state before and after some commands, without any restriction. A command is left out unless the
+    /// sender may read all that it touches. `None` if the commands together are too much work.
+    ///
+    /// The second view must get no sender: its governance revision will be that of a real state, whose principals are
+    /// cached by it.
+    #[cfg(feature = "dialects")]
+    pub(crate) fn around(&self, commands: Vec<spine_core::Command>) -> Option<[Self; 2]> {
+        use spine_core::{Dialect, Entry, Request, access};
+
+        let (mut state, mut work_left) = (State::clone(&self.state), crate::limits::PREVIEW_WORK_MAX);
+        for command in commands {
+            let Ok(work) = state.check_proposal(&command).and_then(|()| state.check_work(&command)) else {
+                continue;
+            };
+            work_left = work_left.checked_sub(work.0)?;
+            let mut needs = access::needs(&command, &state).into_iter();
+            if needs.all(|need| self.would_allow(&Need { access: access::Access::Read, ..need })) {
+                let requests = vec![Request::internal(command)];
+                state.apply(&Entry { time: state.time(), wall: self.wall(), requests });
+            }
+        }
+        let cx = Context::new(Dialect::Internal);
+        Some([self.state.clone(), state.into()].map(|state| Self::new(state, &cx, &self.access)))
+    }
+
+    /// Grants, and tokens that expire, which this server has seen and this state accepts.
+    #[cfg(feature = "dialects")]
+    pub(crate) fn used_credentials(&self) -> Vec<crate::access::UsedCredential> {
+        self.access.used_credentials(self.state.governance())
+    }
+
     /// Client under which the sender's work counts.
     #[doc(hidden)]
     pub fn client(&self) -> crate::fair::Client {

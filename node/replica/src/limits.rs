@@ -143,3 +143,8 @@ pub const EVENT_REPEAT_PAUSE_MIN: Duration = Duration::from_mins(1);
 pub const SPOOL_FREE_BYTES_MIN: u64 = 128 << 20;
 /// Bytes of a spool between two flushes. Pages that aren't flushed count against the memory limit of a container.
 pub const SPOOL_UNFLUSHED_BYTES_MAX: u64 = 4 << 20;
+
+/// Questions that a server passes on to one other server at once. Each waits for a few seconds at most.
+pub const RELAYED_QUESTIONS_MAX: usize = 64;
+/// Size of such a question: a server's name and a number.
+pub const RELAYED_QUESTION_BYTES_MAX: usize = 1 << 10;

@@ -45,7 +45,10 @@ use crate::{
         steward,
     },
     metrics_sink::NodeMetrics,
-    peer::{Links, PeerTlsSettings, Port},
+    peer::{
+        LateService, Links, PeerTlsSettings, Port,
+        relay::{Relay, RelayService},
+    },
     probe::peers::PeerProbes,
     raft::{
         Applied, Consensus, ConsensusParts, Leader, NodeBoot, Peer, SpoolDirectory, Timing, TransferError,
@@ -269,6 +272,7 @@ pub struct Node {
     condition: Arc<PeerStatus>,
     marks: Arc<Marks>,
     peer_probes: PeerProbes,
+    relay_for_peers: LateService<RelayService>,
     peer_tls: Option<MemberTls>,
     /// Lock of the directory. It is dropped after the parts that write there, which hold clones.
     _lock: Arc<dyn DirLock>,
@@ -545,6 +549,7 @@ impl Node {
         Ok(Self {
             tasks,
             peer_probes: PeerProbes::new(links.clone(), (identity, boot_number), gate, services.probes),
+            relay_for_peers: services.relay,
             shared: SharedHandles { registry, links },
             submitting,
             keeping: fatal.spawn("writing checkpoints", checkpoint_writer.run(stop)),
@@ -564,6 +569,13 @@ impl Node {
             _lock: opened.lock,
             main_runtime: MainRuntime::default(),
         })
+    }
+
+    /// Begins to answer the questions that other servers pass on, from this server's native API. Returns the service
+    /// that passes those of clients on.
+    #[doc(hidden)]
+    pub fn relay(&self, own_api: tonic::service::Routes) -> RelayService {
+        Relay::begin(self.registry(), own_api, self.shared.links.clone(), &self.relay_for_peers)
     }
 
     /// Registry of this node, for reads and writes.

@@ -233,7 +233,8 @@ pub enum ConfigError {
     },
     /// No option says how writes are governed.
     #[error(
-        "spine serve needs an option for the governance of writes; give one of\n  \
+        "this server has no identity. To add it to a cluster, run `spine join` with an invitation; to found a secure one, \
+         run `spine init`.\nWithout them, spine serve needs an option for the governance of writes; give one of\n  \
          --governance writes  writes need a credential\n  \
          --governance all     reads and writes need a credential\n  \
          --governance open    everybody who reaches a port may do everything"

@@ -19,6 +19,7 @@ pub(crate) mod discovery;
 pub(crate) mod enrollment;
 mod etcd_user;
 pub(crate) mod keeper;
+mod people;
 pub(crate) mod rotation;
 mod settings;
 

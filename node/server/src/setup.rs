@@ -39,7 +39,7 @@ pub use self::{
 };
 use crate::{
     Exit,
-    backup::{RestoreError, set_aside},
+    backup::{RestoreError, has_data, set_aside},
     config::{self, Config, ConfigError, Endpoint, Mode, Options, ServerIdentity, invalid},
     identity::{Settings, context},
     own_address,
@@ -266,11 +266,12 @@ impl Draft {
     }
 
     /// Moves the data in the directory to a folder within it, and tells `say` where they are.
-    fn replace_data(&self, world: &World, say: &dyn Fn(&str)) -> Result<(), SetupError> {
-        if let Some(folder) = set_aside(world, self.data_dir())? {
+    fn replace_data(&self, world: &World, say: &dyn Fn(&str)) -> Result<Option<PathBuf>, SetupError> {
+        let folder = set_aside(world, self.data_dir())?;
+        if let Some(folder) = &folder {
             say(&format!("the former data are in {}; remove that once the server works", folder.display()));
         }
-        Ok(())
+        Ok(folder)
     }
 
     /// Configuration that the server would have.

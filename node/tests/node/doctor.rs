@@ -172,6 +172,16 @@ impl Verdict {
         self
     }
 
+    /// Checks that each server was measured. One that the command can't reach is asked through another.
+    #[track_caller]
+    fn measures_all(self) -> Self {
+        self.has("disk space", "ok", "free").has("lag", "ok", "at most").has(
+            "versions",
+            "ok",
+            "a and b and c",
+        )
+    }
+
     /// Checks the verdict on a cluster that works, although not all of its servers could be asked.
     #[track_caller]
     fn works_unmeasured(mut self) -> Self {
@@ -210,11 +220,11 @@ fn a_healthy_cluster_is_not_called_lost_whatever_keeps_the_doctor_from_it() {
     // A port is closed.
     let closed = SocketAddr::new(cluster.grpc(2).ip(), 8503).to_string();
     cluster.run(&[2], &["--advertise-grpc-addr", &closed]);
-    cluster.shows(WITH_TOKEN, &["warn ports c"]).works_unmeasured().has("ports", "warn", "refused");
+    cluster.shows(WITH_TOKEN, &["warn ports c"]).measures_all().has("ports", "warn", "refused");
 
     // One server requires TLS, and the command doesn't use it.
     cluster.run(&[2], &[&["--grpc-tls", "require"][..], &CERTIFICATE].concat());
-    cluster.shows(WITH_TOKEN, &["warn ports c"]).works_unmeasured().has("ports", "warn", "TLS doesn't work");
+    cluster.shows(WITH_TOKEN, &["warn ports c"]).measures_all().has("ports", "warn", "TLS doesn't work");
 
     // HTTP is on a loopback address that isn't reached from here, and HTTPS is open.
     let https = SocketAddr::new(cluster.grpc(2).ip(), 8501).to_string();
@@ -228,16 +238,15 @@ fn a_healthy_cluster_is_not_called_lost_whatever_keeps_the_doctor_from_it() {
     cluster.run(&[1, 2], &["--advertise-grpc-addr", &first]);
     cluster
         .shows(WITH_TOKEN, &["warn ports b", "warn ports c"])
-        .works_unmeasured()
+        .measures_all()
         .has("ports", "warn", "loopback");
 
-    // All advertise a loopback address, at which nothing listens here. The one of --addr is still measured.
+    // All advertise a loopback address, at which nothing listens here.
     cluster.run(&[0, 1, 2], &["--advertise-grpc-addr", &format!("{}:8502", own_host())]);
     cluster
         .shows(WITH_TOKEN, &["warn ports a", "warn ports b", "warn ports c"])
-        .works_unmeasured()
-        .has("ports", "warn", "loopback")
-        .has("lag", "unknown", "not measured on b, c");
+        .measures_all()
+        .has("ports", "warn", "loopback");
 }
 
 #[test]

@@ -240,6 +240,19 @@ test("Consul's two calls make a token, and the ID token is no credential", async
   assertFails(await laptop("kv", "get", "app/size", "--token", idToken), /no auth method/);
 });
 
+test("one command names what stems from a person, and ends it", async () => {
+  await put("acl/policy", { Name: "admins", Rules: 'acl = "write"' });
+  spine("binding-rule", "write", "--method", "corp", "--selector", "admins in list.groups", "--bind-type", "policy", "--bind-name", "admins");
+  assert.equal((await commandLogin("ida")).code, 0);
+  const made = (await laptop("token", "write", "--description", "bot", "--policy", "ops")).out.trim();
+  const { err } = await laptop("identity", "revoke", "person", "corp/ida@example.net", "--token", TOKEN);
+  assert.match(err, /corp\/ida has made the token .*"bot"[^]*revoke person corp\/ida --end-tokens/);
+  assertFails(await laptop("kv", "get", "app/size"), /no such token/);
+  assert.match(spine("identity", "revoke", "person", "corp/ida", "--end-tokens"), /deleted the token .*"bot"/);
+  assertFails(await laptop("kv", "get", "app/size", "--token", made), /no such token/);
+  assert.equal((await commandLogin("ann")).code, 0);
+});
+
 test("nobody reads the client secret, and it goes to no other provider", async () => {
   const method = JSON.parse(await call("GET", "acl/auth-method/corp"));
   assert.equal(method.Config.OIDCClientSecret, "<hidden>");

@@ -10,6 +10,7 @@ const CLIENT_SECRET = "s3cr3t+/=: %of-spine";
 const PEOPLE = {
   ann: { email: "ann@example.net", groups: ["staff", "ops"] },
   bob: { email: "bob@example.net", groups: ["staff", "readers"] },
+  ida: { email: "ida@example.net", groups: ["admins"] },
   eve: { email: "eve@example.net", groups: ["staff"] },
   // This person has typed the address of another one.
   tom: { email: "ann@example.net", email_verified: false, groups: ["staff", "readers"] },

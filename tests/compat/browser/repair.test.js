@@ -114,7 +114,7 @@ const REPAIRS = {
     cause: () => spine("intention", "write", "storefront", "checkout", "--allow"),
     at: "intentions",
     find: inRow(/^storefront/, "Deny…"),
-    effect: "Its calls will fail",
+    effect: "their calls will be denied",
     button: "Deny the calls",
     record: "service-intentions/checkout",
     isDone: async () => !(await mayCall("storefront")),

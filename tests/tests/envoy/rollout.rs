@@ -4,6 +4,7 @@ use std::{
     io::{BufRead, BufReader, Write},
     process::{Child, Command, Stdio},
     sync::atomic::{AtomicU32, Ordering},
+    time::Duration,
 };
 
 use axum::Router;
@@ -201,10 +202,54 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
     second.signal(Signal::INT).unwrap();
     assert_ends(second, 1, "It is not rolled back to v1=90 v2=10: v1 has no healthy instance");
     assert_eq!(shares(&mesh), "v1=50 v2=50");
+    for view in ["overview", "doctor -o json"] {
+        let shown = mesh.spine(view).unwrap();
+        assert!(shown.contains("the rollout of api to v2 at 50 % has stopped"), "{shown}");
+    }
     assert_ends(start(&mesh, "last", "--to v2 --every 1s --check true", "step 1"), 0, "v2 has 100 % of api");
     assert_eq!(mesh.spine("rollout api --to v2").unwrap(), "v2 has 100 % already\n");
     mesh.spine("split api v2=100 --lookups=false").unwrap();
     assert!(mesh.spine("rollout api --to v2").unwrap_err().contains("but only in the mesh"));
+}
+
+#[test]
+fn a_version_gains_traffic_only_with_enough_of_its_instances() {
+    let (mesh, _server) = Mesh::secured();
+    let ids = |version: &'static str| (1..=4).map(move |number| format!("{version}-{number}"));
+    let set = |verb, id: &str| mesh.put(&format!("agent/check/{verb}/{id}"), &Value::Null);
+    for (version, id) in
+        ["v1", "v2"].into_iter().flat_map(|version| ids(version).map(move |id| (version, id)))
+    {
+        let check = json!({"CheckID": id, "TTL": "1h", "Status": "passing"});
+        mesh.put(
+            "agent/service/register",
+            &json!({"Name": "api", "ID": id, "Port": 80, "Tags": [version], "Check": check}),
+        );
+    }
+    mesh.spine("split api v1=100 v2=0 --lookups").unwrap();
+    ids("v2").skip(1).for_each(|id| set("fail", &id));
+    let short = start(&mesh, "short", "--to v2 --every 1s --ready-within 1s", "waiting, because");
+    assert_ends(short, 1, "calls would reach 1 of the 4 instances that v2 has had");
+    assert_eq!(shares(&mesh), "v1=100 v2=0");
+
+    // It begins once enough are healthy, and the removal of one is no failure. Warnings don't prevent the way back.
+    let check =
+        mesh.write_script("check", "[ $SPINE_ROLLOUT_PERCENT = 20 ] || exit 1; [ -e scaled ] || exit 75");
+    let late = start(&mesh, "late", &format!("--to v2 --every 1s --check {check}"), "waiting, because");
+    ids("v2").for_each(|id| set("pass", &id));
+    until_true("the first step", WITHIN, || late.output().contains("step 1"));
+    set("fail", "v2-4");
+    mesh.put("agent/service/deregister/v2-4", &Value::Null);
+    ids("v1").for_each(|id| set("warn", &id));
+    mesh.write("scaled", "");
+    assert_ends(late, 1, "rolled back to v1=100 v2=0, because the check has failed at 50 %");
+
+    let options = "--to v2 --every 1h --check true --ready-within 1s";
+    let shrunk = start(&mesh, "shrunk", options, "step 1");
+    ids("v1").skip(1).for_each(|id| mesh.put(&format!("agent/service/deregister/{id}"), &Value::Null));
+    ids("v2").take(2).for_each(|id| set("fail", &id));
+    assert_ends(shrunk, 1, "To go back all the same, run `spine split api v1=100 v2=0`");
+    assert_eq!(shares(&mesh), "v1=80 v2=20");
 }
 
 #[test]
@@ -263,5 +308,15 @@ fn the_manuals_check_finds_errors_of_http_and_of_grpc() {
             ("api", "v9", "1"),
         ];
         cases.map(|(service, version, percent_max)| check(service, version, percent_max)) == [0, 1, 1, 0, 75]
+    });
+
+    // No response has an error now, but callers give up on many.
+    let impatient = crate::load::client().timeout(Duration::from_millis(100)).build().unwrap();
+    until_true("the verdict on requests that hang", 2 * WITHIN, || {
+        http.calls(20);
+        for _ in 0..10 {
+            assert!(impatient.get(format!("http://{api}/stuck")).send().unwrap_err().is_timeout());
+        }
+        check("api", "v1", "10") == 1
     });
 }

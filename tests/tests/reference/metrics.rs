@@ -7,7 +7,7 @@ use crate::markdown::{Page, from_plain};
 
 /// Sections of the page, each with the beginnings of its metrics' names after `spine_`.
 const SECTIONS: &[(&str, &[&str])] = &[
-    ("Server", &["build", "ready", "certificate", "credentials", "memory", "process"]),
+    ("Server", &["build", "ready", "findings", "certificate", "credentials", "memory", "process"]),
     ("Raft and upgrades", &["raft", "index", "rules", "digest"]),
     (
         "Requests and connections",

@@ -188,11 +188,41 @@ fn a_client_of_an_agent_never_goes_to_a_server_in_plain_text() {
         let bootstrap = site.must(HOST, &format!("{as_web} connect envoy --sidecar-for web --bootstrap"));
         assert!(bootstrap.contains("127.0.0.1") && !bootstrap.contains("10.0.0.1"), "{bootstrap}");
         site.add_servers("");
-        site.until_printed(
-            HOST,
-            &format!("{as_web} connect status || true"),
-            "this asks servers directly, which needs TLS",
+        // The agent's server asks the others.
+        site.until_printed(HOST, &format!("{as_web} doctor --all"), "all reach each other");
+        let said = site.must(HOST, &format!("{as_web} connect status && {as_web} doctor"));
+        // An application's token may not read the credentials in use.
+        assert!(
+            said.contains("not on every server: credentials\n") && said.matches("unknown").count() == 1,
+            "{said}"
         );
-        site.until_printed(HOST, &format!("{as_web} doctor || true"), "give a server's --addr and --ca-file");
+        site.must(HOST, &format!("{as_web} split web v1=100 --protocol http --wait"));
+
+        site.must("n1", "spine app db --out db.token");
+        site.must(
+            HOST,
+            &format!("spine service register db --port 81 --token-file {}/db.token", site.home("n1")),
+        );
+        site.says(0, "n1", "spine identity revoke host web7", "warning: db will have no healthy instance");
+    });
+}
+
+#[test]
+fn a_refused_join_leaves_the_servers_data_as_they_are() {
+    namespace::sealed("joining::a_refused_join_leaves_the_servers_data_as_they_are", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        site.add_servers("");
+        site.stop("n2");
+        let listing = "find .local/state/spine/server -printf '%p\\n' -type f -exec md5sum {} + | sort";
+        let before = site.must("n2", listing);
+        let invitation = site.invite("n1", "server", "");
+        site.says(4, "n2", &format!("spine join {invitation} --replace-data"), "is in use");
+        assert_eq!(site.must("n2", listing), before);
+        site.says(2, "n2", "spine serve --data-dir empty", "run `spine join` with an invitation");
+
+        let invitation = site.invite("n1", "server", "--name n2 --replace");
+        site.start("n2", &format!("spine join {invitation} --replace-data"));
+        site.until_logged("n2", "· ready");
     });
 }

@@ -23,17 +23,34 @@ fn revoking_a_person_names_what_they_have_made_and_keeps_chosen_grants() {
         site.says(0, "n1", "spine token list", "operator leaver");
         site.says(0, "n1", "spine audit --principal leaver", "grant of leaver");
 
+        let keys = site.home(LAPTOP) + "/team";
+        site.must(LAPTOP, &format!("spine governance init --out {keys}"));
+        site.must(LAPTOP, &format!("spine authority add team --key {keys}/root.pub --write key:team"));
+        let issue = format!(
+            "spine grant issue --authority {keys}/root.key --subject later --ttl 1h --write key:team"
+        );
+        let by_authority = format!("spine kv put team 1 --token $({issue} 2> /dev/null)");
+        let planned = "spine identity revoke operator leaver --end-authorities --dry-run";
+        site.says(0, "n1", planned, "this ends the authority team");
+        site.must(LAPTOP, "spine kv put still here");
+
         let grants = site.must("n1", "spine grant list");
         let id = grants.lines().find(|line| line.contains("kept")).unwrap().split(' ').next().unwrap();
         let revoke = format!("spine identity revoke operator leaver --keep-grant {id}");
         let said = site.says(0, "n1", &revoke, "1 of their tokens stay valid");
         assert!(said.contains("ended") && said.contains("is revoked, too"), "{said}");
-        site.must("n1", &format!("{kept} && {by_token}"));
+        assert!(said.contains("can sign grants if they have the keys: team"), "{said}");
+        site.must("n1", &format!("{kept} && {by_token} && {by_authority}"));
         site.ends_with(4, "n1", &ended);
         site.says(4, HOST, &format!("spine context add prod {open}"), "was revoked");
 
         site.says(0, "n1", "spine identity revoke operator leaver --end-tokens", "deleted the token");
         site.ends_with(4, "n1", by_token);
+        site.must(
+            "n1",
+            &format!("{by_authority} && spine identity revoke operator leaver --end-authorities"),
+        );
+        site.ends_with(4, "n1", &by_authority);
         site.must("n1", &format!("{kept} && spine grant revoke {id}"));
         site.ends_with(4, "n1", &kept);
         site.says(0, "n1", "spine audit --principal 'operator leaver'", "operator leaver");
@@ -87,4 +104,22 @@ fn an_application_goes_on_after_a_change_of_the_mode_that_said_what_stops() {
             site.ends_with(22, "n1", "curl -f localhost:8500/v1/kv/shop/color");
         },
     );
+}
+
+#[test]
+fn a_context_without_an_invitation_follows_rotations() {
+    namespace::sealed("people::a_context_without_an_invitation_follows_rotations", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        let ca = site.identity_file("n1", "ca.pem");
+        let add = "spine context add prod --addr 10.0.0.1:8502 --ca-file ca.pem";
+        site.must(LAPTOP, &format!("cp {} ca.pem && {add}", ca.display()));
+        for _ in 0..6 {
+            site.until_printed("n1", "spine tls rotate && echo rotated", "rotated");
+            site.until_printed(LAPTOP, "spine context refresh", "has the cluster's present CAs");
+        }
+        let with_first_ca = "! spine members --context none --addr 10.0.0.1:8502 --ca-file ca.pem";
+        site.until_printed(LAPTOP, with_first_ca, "certificate");
+        site.must(LAPTOP, &format!("{add} && spine members"));
+    });
 }

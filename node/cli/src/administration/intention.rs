@@ -11,6 +11,7 @@ use super::verdict;
 use crate::{
     Connection, Format, Printing, Streams,
     config::EditedEntry,
+    effects::{self, Consent},
     exit::Failure,
     print::{self, Row},
 };
@@ -41,7 +42,12 @@ enum Command {
     /// Create or replace one
     Write(Write),
     /// Delete one
-    Delete(Call),
+    Delete {
+        #[command(flatten)]
+        call: Call,
+        #[command(flatten)]
+        consent: Consent,
+    },
     /// Say whether a call is allowed, by any intention or by default. The exit code is 4 if it isn't
     Check(Call),
 }
@@ -71,6 +77,8 @@ struct Write {
     /// Fail if it exists
     #[arg(long)]
     new: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 impl Intention {
@@ -104,15 +112,15 @@ impl Intention {
                 }
                 return verdict(allowed);
             }
-            Command::Write(Write { call, allow, description, new, .. }) => {
+            Command::Write(Write { call, allow, description, new, consent, .. }) => {
                 let (action, done) = if allow { ("allow", "allowed") } else { ("deny", "denied") };
                 let (name, description) = (call.source.clone(), description.unwrap_or_default());
                 let source = Source { name, action: action.into(), description, ..Source::default() };
-                call.replace(&client, Some(&source), new).await?;
+                call.replace(&client, Some(&source), new, consent, streams).await?;
                 (call, done)
             }
-            Command::Delete(call) => {
-                call.replace(&client, None, false).await?;
+            Command::Delete { call, consent } => {
+                call.replace(&client, None, false, consent, streams).await?;
                 (call, "deleted")
             }
         };
@@ -135,8 +143,10 @@ impl Call {
         client: &Client,
         replacement: Option<&Source>,
         is_new: bool,
+        consent: Consent,
+        streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
             let mut entry = EditedEntry::<Intentions>::read(&client.mesh, &self.destination).await?;
             let sources = &mut entry.content.sources;
             let is_this = |source: &Source| source.name.eq_ignore_ascii_case(&self.source);
@@ -150,7 +160,16 @@ impl Call {
                 (None, Some(source)) => sources.push(source.clone()),
                 (None, None) => return Err(self.missing()),
             }
-            let written = if sources.is_empty() {
+            let is_last = sources.is_empty();
+            if attempt == 0 {
+                let planned = if is_last {
+                    effects::delete_config(KIND, &self.destination)
+                } else {
+                    effects::put_config(&entry.content.clone().encode(&self.destination))
+                };
+                consent.ask(client, streams, [planned]).await?;
+            }
+            let written = if is_last {
                 client.mesh.delete_config_if(KIND, &self.destination, entry.modify_index).await?
             } else {
                 entry.try_store(&client.mesh).await?

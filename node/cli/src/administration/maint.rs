@@ -14,8 +14,8 @@ use spine_registry::internal::maintenance;
 
 use crate::{
     Connection, Format, Printing, Streams,
+    effects::{self, Consent, Planned},
     exit::Failure,
-    outages,
     print::{self, Row},
     service::note_if_deferred,
 };
@@ -47,6 +47,8 @@ enum Command {
         /// Reason, for people
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// End a maintenance
     Delete(Subject),
@@ -88,11 +90,10 @@ impl Maint {
                 }
                 return Ok(print::data(streams, format, &found)?);
             }
-            Command::Write { subject, reason } => {
-                let down = outages::read(&client).await.unwrap_or_default();
+            Command::Write { subject, reason, consent } => {
+                consent.ask(&client, streams, subject.planned(&client).await).await?;
                 let set = subject.set(&client, Some(&reason)).await?;
                 note_if_deferred(streams, set.index)?;
-                outages::warn(&client, streams, |service| down.iter().all(|it| it.service != service)).await;
                 (Maintenance { node: set.node, instance: subject.id(), reason }, "is in maintenance")
             }
             Command::Delete(subject) => {
@@ -123,6 +124,18 @@ impl Subject {
         self.instance.clone().or_else(|| self.service.clone())
     }
 
+    /// Beginning of the maintenance, for its preview.
+    async fn planned(&self, client: &Client) -> Option<Planned> {
+        let node = match (&self.node, self.id()) {
+            (Some(node), _) => node.clone(),
+            (None, id) => {
+                let own = effects::default_node(client).await;
+                only_node(&client.within(OPTIONAL_READ_TIME), &id?).await.unwrap_or(own)
+            }
+        };
+        Some(effects::maintenance(node, self.id()))
+    }
+
     /// Begins the maintenance with a reason, or ends it without one. It needs no right to read.
     async fn set(
         &self,
@@ -145,12 +158,9 @@ impl Subject {
             (None, Some(id)) => id,
             (None, None) => return Err(no_subject()),
         };
-        if client.host().is_none() {
-            // Any answer shows an agent, also an error.
-            let _ = client.within(OPTIONAL_READ_TIME).members.server_status().await;
-        }
-        if let Some(host) = client.host() {
-            match on(host).set(client, enable).await {
+        let host = effects::default_node(client).await;
+        if !host.is_empty() {
+            match on(&host).set(client, enable).await {
                 // Another node may have the instance.
                 Err(Error::Refused(_)) => {}
                 result => return Ok(result?),

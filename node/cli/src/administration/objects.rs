@@ -23,6 +23,7 @@ use spine_model::{
 use super::files::{SecretFile, read_text};
 use crate::{
     Connection, Format, HIDDEN, Printing, Streams,
+    effects::{self, Consent},
     exit::Failure,
     facts::Fact,
     items::{EARLIER_LOGINS, delete_object, policy_warnings, stored, warnings},
@@ -83,7 +84,12 @@ enum Command<D: Definition> {
     #[command(about = about::<D>("Create one KIND, or replace it as a whole"))]
     Write(Write<D>),
     #[command(about = about::<D>("Delete one KIND"))]
-    Delete(Target),
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        consent: Consent,
+    },
 }
 
 /// Help text with the name of the kind in place of `KIND`.
@@ -145,8 +151,9 @@ impl<D: Definition> Objects<D> {
                 show(streams, format, &content(&object.ok_or_else(missing::<D>)?))
             }
             Command::Write(write) => write.run(&client, streams, format).await,
-            Command::Delete(target) => {
+            Command::Delete { target, consent } => {
                 let name = target.required::<D>()?;
+                consent.ask(&client, streams, [effects::delete_object(D::KIND, &name)]).await?;
                 if !delete_object(&client, D::KIND, name.clone(), None).await? {
                     return Err(missing::<D>());
                 }
@@ -307,8 +314,10 @@ impl<D: Definition> Write<D> {
                 OptionFuture::from(name.map(async |name| client.objects().get(D::KIND, name).await)).await;
             let lost = stored.and_then(Result::ok).flatten().map(|it| removed(&content(&it), &json!(object)));
             let hint = if merge { "" } else { "; --merge keeps the fields that you don't give" };
-            let effects: Vec<_> =
+            let mut effects: Vec<_> =
                 lost.iter().flatten().map(|lost| format!("this removes {lost}{hint}")).collect();
+            let planned = lost.map(|_| effects::put_object(D::KIND, json!(object).to_string()));
+            effects.extend(effects::preview(client, Vec::from_iter(planned)).await);
             streams.announce(&effects, yes)?;
         }
         let json = json!(object).to_string();

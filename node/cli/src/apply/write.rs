@@ -1,5 +1,7 @@
 //! Carries out a plan. Each item is written only if it is still as it was read.
 
+use std::collections::BTreeSet;
+
 use spine_client::{
     Client, Error, Guard,
     proto::{self as v1, PutOutcome},
@@ -12,6 +14,7 @@ use super::{
     record::{Claim, SetName},
 };
 use crate::{
+    effects::{self, Planned},
     exit::Failure,
     items::{ObjectWrite, delete_object},
 };
@@ -72,6 +75,38 @@ pub(super) async fn carry_out(
         recorded.map_err(|error| Stop::at_record(step.id, error))?;
     }
     Ok(())
+}
+
+/// Requests of a plan, for their preview. That takes no creations, so a removal that one may replace is left out.
+pub(super) fn planned(plan: &Plan<'_>) -> Vec<Planned> {
+    let created = plan.steps.iter().filter(|step| step.action() == Action::Create);
+    let created: BTreeSet<_> = created
+        .filter_map(|step| Some((step.id.kind, step.after.as_ref()?.view["Service"].as_str())))
+        .collect();
+    let may_be_replaced = |step: &Step<'_>| {
+        let service = step.before.and_then(|before| before.view["Service"].as_str());
+        step.action() == Action::Remove
+            && !matches!(step.id.kind, Kind::Config(_))
+            && created.contains(&(step.id.kind, service))
+    };
+    plan.steps.iter().filter(|step| !may_be_replaced(step)).filter_map(request).collect()
+}
+
+/// `None` for a step that can take nothing from anybody.
+fn request(step: &Step<'_>) -> Option<Planned> {
+    let id = step.id;
+    match (step.after.as_ref().map(|after| &after.item.content), id.kind) {
+        (Some(Content::Config(_, json)), _) => Some(effects::put_config(json)),
+        (Some(Content::Object(kind, fields)), _) => {
+            step.before.map(|_| effects::put_object(*kind, fields.to_string()))
+        }
+        (Some(Content::Key { .. } | Content::Registration(_)), _) => None,
+        (None, Kind::Config(kind)) => Some(effects::delete_config(kind.as_str(), &id.name)),
+        (None, kind) => match &step.before?.instance {
+            Some(instance) => Some(effects::deregister(&instance.node, &instance.id)),
+            None => Some(effects::delete_object(kind.object()?, &id.object_name())),
+        },
+    }
 }
 
 /// Makes one change. `None` if the item isn't as it was read. Otherwise its create index, if it is new.

@@ -6,6 +6,7 @@ use std::{
     io,
     os::unix::process::CommandExt,
     path::Path,
+    process::Stdio,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -22,6 +23,8 @@ use crate::{exit::Failure, lock::status_code};
 const ARGUMENT: &str = "become-envoy";
 /// Time in which Envoy must end after SIGTERM.
 const END_WITHIN: Duration = Duration::from_secs(3);
+/// Time in which it must print its version.
+const VERSION_WITHIN: Duration = Duration::from_secs(2);
 
 /// Set if this program calls [`answer_envoy`].
 static IS_OFFERED: AtomicBool = AtomicBool::new(false);
@@ -86,4 +89,14 @@ impl EnvoyProcess {
         }
         self.ended().await
     }
+}
+
+/// Major and minor version of an Envoy. `None` if it doesn't say them in time.
+pub(super) async fn version(program: &Path) -> Option<(u32, u32)> {
+    let asking = Command::new(program).arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = timeout(VERSION_WITHIN, asking).await.ok()?.ok()?;
+    // As in `envoy  version: 2a7f…/1.36.2/Clean/RELEASE/BoringSSL`.
+    let text = String::from_utf8_lossy(&output.stdout);
+    let mut numbers = text.rsplit_once("version:")?.1.split('/').nth(1)?.split('.').map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }

@@ -104,12 +104,10 @@ impl Survey {
         let is_alone = members.len() == 1;
         let lists = members.iter().map(|member| async move {
             // A single server may advertise an address that only its own machine reaches.
-            let client = if is_alone {
-                client.clone()
-            } else {
-                connection.client_for_member(client, &member.grpc_address)?
-            };
-            client.proxies.list().await
+            if is_alone {
+                return client.proxies.list().await;
+            }
+            connection.member(client, &member.name, &member.grpc_address).proxies().await
         });
         let (began, mut survey) = (Instant::now(), Self::default());
         let lists = join_all(lists).await;

@@ -10,6 +10,7 @@ use spine_client::{Client, Context, TlsFiles};
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{Enrolled, Error, IdentityDirectory, Invitation, Role, write_private};
 
+use super::trust;
 use crate::{Streams, exit::Failure};
 
 /// File with the hash of the invitation that made a context. It tells a repetition from another cluster.
@@ -166,7 +167,8 @@ impl Settings {
             ("SPINE_AUTHORITY", absolute(&self.authority)?),
         ])?;
         let file = directory.path().join(Context::FILE);
-        if file.exists() && spine_file::read(&file, SMALL_FILE_BYTES_MAX)? != text.as_bytes() {
+        let stored = file.exists().then(|| spine_file::read_text(&file, SMALL_FILE_BYTES_MAX)).transpose()?;
+        if stored.as_ref().is_some_and(|stored| !trust::is_same_context(stored, &text)) {
             return Err(exists(name));
         }
         if let Some(method) = self.login.as_ref().filter(|_| !file.exists()) {
@@ -175,7 +177,12 @@ impl Settings {
         if let Some(token) = &self.token {
             write_private(&directory.token_file(), format!("{token}\n").as_bytes())?;
         }
-        Ok(write_private(&file, text.as_bytes())?)
+        match &self.ca_file {
+            Some(given) if stored.as_deref().is_some_and(trust::has_fetched) => {
+                trust::add_to_fetched(&file, given)
+            }
+            _ => Ok(write_private(&file, text.as_bytes())?),
+        }
     }
 
     /// Fails if no client could be made of the settings. No server is asked.

@@ -23,8 +23,8 @@ pub(crate) struct ClusterFacts {
     pub(super) mirror: Result<Option<v1::MirrorStatus>, Obstacle>,
     /// Links to other clusters.
     pub(super) links: Result<Vec<v1::Link>, Obstacle>,
-    /// Services that callers don't reach, because of their config entries or of maintenance.
-    pub(super) outages: Result<Vec<v1::FailingSubject>, Obstacle>,
+    /// Overview, for the services that callers don't reach.
+    pub(super) outages: Result<v1::GetOverviewResponse, Obstacle>,
     /// Syncs of Kubernetes' services.
     pub(super) syncs: Result<Vec<spine_kubernetes::Status>, Obstacle>,
     /// State of the cluster's CA.
@@ -44,7 +44,8 @@ pub(crate) struct ClusterFacts {
 pub(crate) struct ServerFacts {
     /// The member's row in the cluster's state.
     pub(crate) member: v1::Member,
-    /// Address at which it was asked: the advertised one, or one of `--addr` if only that leads to it.
+    /// Address at which this machine reaches it: the advertised one, or one of `--addr`. Empty if only another server
+    /// does.
     pub(crate) address: String,
     /// The member's own status, which needs no credential. `None` if it didn't answer.
     pub(super) status: Option<v1::ServerStatusResponse>,

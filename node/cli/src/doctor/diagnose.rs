@@ -65,6 +65,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         backups::schedule,
         state::mass_failure,
         state::outages,
+        state::unfinished,
         mirror::copies,
         links::statuses,
         syncs::statuses,

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     Connection, Streams,
+    connection::MemberClient,
     exit::{Failure, is_not_serving},
     used_credentials::UsedCredentials,
 };
@@ -30,16 +31,20 @@ pub(crate) async fn gather(
     streams: &mut Streams<'_>,
 ) -> Result<ClusterFacts, Failure> {
     // `--stale` must not hide whether there is a quorum.
-    let client = connection.clone().consistent().client(streams).await?;
+    gather_with(&connection.clone().consistent().client(streams).await?, connection).await
+}
+
+/// The same with a client of the connection.
+pub(crate) async fn gather_with(client: &Client, connection: &Connection) -> Result<ClusterFacts, Failure> {
     let given = client.servers();
-    let facts = gather_through(&client, connection, &given).await.map_err(explain)?;
+    let facts = gather_through(client, connection, &given).await.map_err(explain)?;
     let leads =
         |server: &&ServerFacts| server.status.as_ref().is_some_and(|it| it.role() == v1::Role::Leader);
     let Some(leader) = facts.servers.iter().find(leads).filter(|_| !facts.has_quorum) else {
         return Ok(facts);
     };
     // The server that was asked is cut off from the others, or an election has just ended.
-    let client = connection.client_for(&leader.address)?;
+    let Ok(client) = connection.client_for_member(client, &leader.address) else { return Ok(facts) };
     Ok(gather_through(&client, connection, &given).await.unwrap_or(facts))
 }
 
@@ -124,24 +129,35 @@ struct AskedCluster<'a> {
 
 /// Connection to a member that has confirmed who it is.
 struct Contact {
-    client: Client,
+    client: MemberClient,
+    /// Empty if another server passes the calls on.
     address: String,
     status: v1::ServerStatusResponse,
 }
 
 impl AskedCluster<'_> {
     async fn server(&self, member: v1::Member) -> ServerFacts {
-        let advertised = self.contact(&member, &member.grpc_address).await;
-        let grpc = AdvertisedAddress {
-            name: "gRPC",
-            address: member.grpc_address.clone(),
-            problem: advertised.as_ref().err().cloned(),
+        let (advertised, relayed) =
+            tokio::join!(self.contact(&member, &member.grpc_address), self.contact_by_relay(&member));
+        let problem = match &advertised {
+            // The port needs TLS, so only its being open can be checked.
+            Err(obstacle) if obstacle.cause == Cause::BehindAgent && relayed.is_ok() => {
+                closed_port(&member.grpc_address).await
+            }
+            advertised => advertised.as_ref().err().cloned(),
         };
+        let grpc = AdvertisedAddress { name: "gRPC", address: member.grpc_address.clone(), problem };
         // A loopback port is meant for the server's own machine, and can only be judged there.
         let own_machine = loopback_host(&member.grpc_address).filter(|_| advertised.is_ok());
-        let contact = match advertised {
-            Ok(contact) => Ok(contact),
-            Err(obstacle) => self.contact_at_given_address(&member).await.ok_or(obstacle),
+        let contact = match (advertised, relayed) {
+            (Err(_), Ok(contact)) if grpc.problem.is_none() => {
+                Ok(Contact { address: grpc.address.clone(), ..contact })
+            }
+            (Ok(contact), _) | (Err(_), Ok(contact)) => Ok(contact),
+            (Err(own), Err(of_relay)) => {
+                let is_of_relay = own.cause == Cause::BehindAgent && of_relay.cause == Cause::Closed;
+                self.contact_at_given_address(&member).await.ok_or(if is_of_relay { of_relay } else { own })
+            }
         };
         let answer = async { diagnosis(&contact.as_ref().map_err(Clone::clone)?.client).await };
         let (answer, mut ports) = tokio::join!(answer, http_ports(&member, own_machine.as_deref()));
@@ -166,7 +182,20 @@ impl AskedCluster<'_> {
             }
             client => client?,
         };
-        let status = client.members.server_status().await?;
+        self.confirm(member, MemberClient::direct(client), address).await
+    }
+
+    async fn contact_by_relay(&self, member: &v1::Member) -> Result<Contact, Obstacle> {
+        self.confirm(member, MemberClient::relayed(self.lister, &member.name), "").await
+    }
+
+    async fn confirm(
+        &self,
+        member: &v1::Member,
+        client: MemberClient,
+        address: &str,
+    ) -> Result<Contact, Obstacle> {
+        let status = client.status().await?;
         let other = if status.cluster_id != self.cluster_id {
             "a server of another cluster"
         } else if status.name != member.name {
@@ -184,9 +213,9 @@ impl AskedCluster<'_> {
 }
 
 /// Asks a member for its diagnosis over an open connection, and measures the round trip and its clock.
-async fn diagnosis(client: &Client) -> Result<Diagnosis, Obstacle> {
+async fn diagnosis(client: &MemberClient) -> Result<Diagnosis, Obstacle> {
     let began = OsClock.monotonic();
-    let answer = client.admin.diagnose().await?;
+    let answer = client.diagnose().await?;
     let took = OsClock.monotonic().saturating_sub(began);
     let round_trip = took.saturating_sub(Duration::from_micros(answer.took_us));
     let now = i64::try_from(OsClock.wall().0).unwrap_or(i64::MAX);
@@ -207,13 +236,13 @@ async fn http_ports(member: &v1::Member, own_machine: Option<&str>) -> Vec<Adver
     let addresses = [("HTTP", Some(&member.http_address)), ("HTTPS", member.addresses.get("https"))];
     let tried = addresses.into_iter().filter_map(|(name, address)| {
         let address = address.filter(|address| is_for_this_machine(address))?.clone();
-        Some(async move {
-            let problem = reach(&address).await.err();
-            let problem = problem.map(|why| Obstacle::new(Cause::Closed, format!("{address}: {why}")));
-            AdvertisedAddress { name, address, problem }
-        })
+        Some(async move { AdvertisedAddress { name, problem: closed_port(&address).await, address } })
     });
     join_all(tried.collect::<Vec<_>>()).await
+}
+
+async fn closed_port(address: &str) -> Option<Obstacle> {
+    reach(address).await.err().map(|why| Obstacle::new(Cause::Closed, format!("{address}: {why}")))
 }
 
 /// Checks that something listens on the address.

@@ -2,8 +2,10 @@
 
 use std::{error::Error as StdError, fmt, io, iter::successors};
 
-use spine_client::{Error, Reason};
+use spine_client::Error;
 use spine_registry::grpc_status::LACKS_QUORUM;
+
+use crate::exit::is_starting;
 
 /// Reason why a call or a connection to a server has failed.
 #[derive(Clone, Debug)]
@@ -89,11 +91,6 @@ impl fmt::Display for Obstacle {
             error => error.fmt(f),
         }
     }
-}
-
-fn is_starting(reason: &Reason) -> bool {
-    let code = reason.status().and_then(|status| status.metadata().get("spine-code"));
-    code.is_some_and(|code| code == "not_ready")
 }
 
 fn is_of_tls(error: &Error) -> bool {

@@ -37,7 +37,7 @@ pub(super) async fn check_servers(
     mode: GovernanceMode,
 ) -> Result<Option<String>, Failure> {
     let ask = async |member: &v1::Member| {
-        connection.client_for_member(client, &member.grpc_address)?.admin.diagnose().await
+        connection.member(client, &member.name, &member.grpc_address).diagnose().await
     };
     let members = client.members.list().await.unwrap_or_default();
     let answers = join_all(members.iter().map(ask)).await;

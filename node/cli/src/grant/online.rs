@@ -9,6 +9,7 @@ use spine_replica::world::clock::{Clock, OsClock};
 use super::{HeldGrant, unreadable};
 use crate::{
     Connection, Printing, Streams,
+    effects::{Consent, Planned},
     exit::Failure,
     facts::{Fact, Report, print_report},
     print::{self, Row},
@@ -58,6 +59,8 @@ pub(super) struct List {
 pub(super) struct Revoke {
     #[command(flatten)]
     held: HeldGrant,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connection: Connection,
 }
@@ -160,6 +163,11 @@ impl Revoke {
         } else {
             signed_block(&client, held.as_str()).await?
         };
+        let planned = Planned::RevokeGrants(spine_client::proto::RevokeGrantsRequest {
+            ids: vec![id.clone()],
+            expires_ms: expires,
+        });
+        self.consent.ask(&client, streams, [planned]).await?;
         let index = client.governance.revoke_grant(id.clone(), expires).await?;
         Ok(writeln!(
             streams.out,

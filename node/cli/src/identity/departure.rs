@@ -1,4 +1,4 @@
-//! End of an operator's identity: what ends with it, and what stays.
+//! End of an operator's identity, or of a person's logins: what ends with it, and what stays.
 
 use bytes::Bytes;
 use clap::Args;
@@ -26,7 +26,14 @@ pub(crate) struct KeptGrants {
     keep_used_grants: bool,
 }
 
-/// Operator whose identity is about to end.
+/// Kinds of credentials that end with their creator.
+#[derive(Clone, Copy)]
+pub(super) struct Ending {
+    pub(super) tokens: bool,
+    pub(super) authorities: bool,
+}
+
+/// Operator or person who is about to lose their rights.
 pub(crate) struct Departure {
     name: String,
     described: v1::DescribeOperatorResponse,
@@ -54,7 +61,7 @@ impl Departure {
             open.iter().filter(|it| is_meant(it)).map(|it| it.id.clone()).collect()
         };
         Ok(Self {
-            name: name.to_owned(),
+            name: if described.person.is_empty() { name.to_owned() } else { described.person.clone() },
             described,
             used,
             unattributed_invitations: ids(&|it| it.creator.is_empty() && !it.founding),
@@ -64,17 +71,54 @@ impl Departure {
         })
     }
 
-    /// Revokes the open invitations that are made out to the operator.
-    pub(super) async fn end_own_invitations(
+    /// Ends the identity or the logins, and the open invitations by which they could come back.
+    pub(super) async fn end(
         &self,
+        kept: Vec<Bytes>,
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
+        let (Self { name, described, .. }, identities) = (self, client.identities());
         for id in &self.own_invitations {
-            client.identities().revoke_invitation(id).await?;
-            writeln!(streams.err, "note: the open invitation {id} for {} is revoked, too", self.name)?;
+            identities.revoke_invitation(id).await?;
+            writeln!(streams.err, "note: the open invitation {id} for {name} is revoked, too")?;
+        }
+        let mut invitations = described.invitations.clone();
+        if described.person.is_empty() {
+            identities.revoke_operator(name, kept).await.map_err(Failure::or_not_found)?;
+            writeln!(streams.out, "revoked the operator {name}")?;
+        } else {
+            for accessor in &described.logins {
+                delete_object(client, v1::ObjectKind::Token, accessor.clone(), None).await?;
+            }
+            writeln!(streams.out, "ended the logins of {name}")?;
+            writeln!(
+                streams.err,
+                "warning: they can log in again until their provider refuses them, or no rule selects them"
+            )?;
+            // They may have made another one while the question was open.
+            invitations = self.read_again(client).await?.invitations;
+            for invitation in &invitations {
+                identities.revoke_invitation(&invitation.id).await?;
+            }
+        }
+        for invitation in invitations {
+            writeln!(streams.err, "note: the open invitation {} is revoked, too", invitation.id)?;
         }
         Ok(())
+    }
+
+    /// Credentials that stem from them now. The cluster forgets a person with the last of these.
+    async fn read_again(&self, client: &Client) -> Result<v1::DescribeOperatorResponse, Error> {
+        match client.identities().describe_operator(&self.name).await {
+            Err(Error::Refused(refusal)) if refusal.not_found => Ok(v1::DescribeOperatorResponse::default()),
+            described => described,
+        }
+    }
+
+    /// True for somebody who logs in with a browser.
+    pub(super) fn is_person(&self) -> bool {
+        !self.described.person.is_empty()
     }
 
     /// Whole IDs of the grants to keep.
@@ -127,13 +171,26 @@ impl Departure {
         lines
     }
 
-    /// Says what has ended beside the identity, and what stays.
-    pub(super) fn report(&self, has_ended_tokens: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    /// Says what stays.
+    pub(super) fn report_remains(&self, ending: Ending, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let Self { name, described, .. } = self;
-        for invitation in &described.invitations {
-            writeln!(streams.err, "note: the open invitation {} is revoked, too", invitation.id)?;
+        let role = if self.is_person() { "person" } else { "operator" };
+        if !ending.authorities && !described.authorities.is_empty() {
+            writeln!(
+                streams.err,
+                "warning: {name} has registered these authorities, and can sign grants if they have the keys: {}; to end \
+                 them: spine identity revoke {role} {name} --end-authorities",
+                described.authorities.join(", ")
+            )?;
         }
-        if !has_ended_tokens && described.tokens_total > 0 {
+        if !described.unattributed_authorities.is_empty() {
+            let names = described.unattributed_authorities.join(", ");
+            writeln!(
+                streams.err,
+                "warning: the creator of these authorities isn't known, and they stay valid: {names}"
+            )?;
+        }
+        if !ending.tokens && described.tokens_total > 0 {
             for token in described.tokens.iter().take(TOKENS_NAMED) {
                 let (policies, description) = (token.policies.join(", "), &token.description);
                 writeln!(
@@ -145,13 +202,18 @@ impl Departure {
             let count = described.tokens_total;
             writeln!(
                 streams.err,
-                "warning: {count} of their tokens stay valid; to end them: spine identity revoke operator {name} --end-tokens"
+                "warning: {count} of their tokens stay valid; to end them: spine identity revoke {role} {name} --end-tokens"
             )?;
         }
-        if has_ended_tokens {
+        if ending.tokens {
             writeln!(
                 streams.err,
                 "note: passwords for etcd's API that {name} knows stay valid; `spine app NAME --etcd --replace` changes one"
+            )?;
+            writeln!(
+                streams.err,
+                "note: auth methods and binding rules that {name} has written stay, and may let them log in; `spine audit \
+                 --principal {name}` shows their changes"
             )?;
         }
         for grant in self.used.grants().filter(|grant| self.is_earlier_authority(&grant.authority)) {
@@ -185,12 +247,27 @@ impl Departure {
         Ok(())
     }
 
-    /// Deletes the operator's tokens, also those that one of them makes meanwhile.
-    pub(super) async fn end_tokens(&self, client: &Client, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    /// Ends their tokens and authorities, also those that one of these makes meanwhile.
+    pub(super) async fn end_credentials(
+        &self,
+        ending: Ending,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        if !ending.tokens && !ending.authorities {
+            return Ok(());
+        }
         loop {
-            let tokens = client.identities().describe_operator(&self.name).await?.tokens;
-            if tokens.is_empty() {
+            let v1::DescribeOperatorResponse { mut tokens, mut authorities, .. } =
+                self.read_again(client).await?;
+            tokens.retain(|_| ending.tokens);
+            authorities.retain(|_| ending.authorities);
+            if tokens.is_empty() && authorities.is_empty() {
                 return Ok(());
+            }
+            for authority in authorities {
+                client.governance.revoke_authority(&authority).await?;
+                writeln!(streams.out, "revoked the authority {authority}, with all its grants")?;
             }
             for token in tokens {
                 delete_object(client, v1::ObjectKind::Token, token.accessor.clone(), None).await?;
@@ -199,8 +276,24 @@ impl Departure {
         }
     }
 
-    /// Names the tokens that `--end-tokens` deletes.
-    pub(super) fn ending_tokens(&self) -> impl Iterator<Item = String> {
+    /// Names the logins, invitations, authorities and tokens that end, and the grants in use that end with them.
+    pub(super) fn ending_credentials(&self, ending: Ending) -> Vec<String> {
+        let Self { name, described, .. } = self;
+        let mut lines =
+            Vec::from_iter((!described.logins.is_empty()).then(|| format!("this ends the logins of {name}")));
+        lines.extend(
+            described.invitations.iter().map(|it| format!("this ends the open invitation {}", it.id)),
+        );
+        for authority in described.authorities.iter().filter(|_| ending.authorities) {
+            lines.push(format!("this ends the authority {authority}, and those below it"));
+            let grants = self.used.signed_by(authority, OsClock.wall());
+            lines.extend(grants.into_iter().map(|grant| format!("this ends {}", describe(grant))));
+        }
+        lines.extend(self.ending_tokens().filter(|_| ending.tokens));
+        lines
+    }
+
+    fn ending_tokens(&self) -> impl Iterator<Item = String> {
         let tokens = self.described.tokens.iter().take(TOKENS_NAMED);
         let more = self.described.tokens_total.saturating_sub(TOKENS_NAMED as u64);
         let more = (more > 0)

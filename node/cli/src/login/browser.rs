@@ -20,6 +20,8 @@ pub(crate) const CALLBACK: &str = "http://localhost:8550/oidc/callback";
 const PORT: &str = "127.0.0.1:8550";
 /// Time after which a server refuses to finish a login.
 const PATIENCE: Duration = Duration::from_mins(10);
+/// Time for a call in which a server asks the provider, up to three times.
+const CALL_TIME: Duration = Duration::from_mins(1);
 /// Longest request of a browser, and longest code, in bytes.
 const LINE_BYTES_MAX: u64 = 16 << 10;
 
@@ -38,6 +40,7 @@ pub(super) async fn log_in(
     streams: &mut Streams<'_>,
 ) -> Result<v1::FinishLoginResponse, Failure> {
     let Options { method, opens, explain } = options;
+    let client = client.within(CALL_TIME);
     let busy = |error| {
         Failure::Other(format!("can't listen on {PORT}: {error}; end the other login, or use --no-browser"))
     };
@@ -57,7 +60,9 @@ pub(super) async fn log_in(
             };
             let mut found = timeout(PATIENCE, callback(&listener, &state)).await.map_err(late)??;
             if let Some(error) = found.get("error") {
-                return Err(Failure::GuardFailed(format!("the provider says {error}")));
+                let description =
+                    found.get("error_description").map(|text| format!(": {text}")).unwrap_or_default();
+                return Err(Failure::GuardFailed(format!("the provider says {error}{description}")));
             }
             (found.remove("code").unwrap_or_default(), found.remove("iss").unwrap_or_default())
         }

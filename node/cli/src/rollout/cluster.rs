@@ -1,19 +1,24 @@
 //! Reads and writes of a rollout. They wait through an election or the loss of a server.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     hash::{BuildHasher, RandomState},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use spine_client::{Client, Error, proto as v1};
-use spine_core::{CheckId, Feature};
+use spine_core::{CheckId, Feature, Ttl};
 use spine_model::config_entry::edit::{Resolver, Splitter};
-use tokio::time::{Instant, sleep};
+use spine_replica::world::clock::{Clock, OsClock};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     PROGRESS, Rollout,
+    capacity::{Health, PeakSize},
     plan::{self, Progress},
     say,
 };
@@ -32,6 +37,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(30);
 /// Time in which a proxy leaves a server that hangs.
 const PROXIES_MOVE_WITHIN: Duration = Duration::from_secs(20);
+/// Time that a step may take beyond its options: for proxies, the last check, and an election.
+const STEP_OVERHEAD: Duration = Duration::from_mins(3);
+/// Time for recording that the command has stopped. Whoever has sent the signal waits.
+const STOP_RECORDED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Service of a rollout in its cluster.
 pub(super) struct Cluster {
@@ -52,35 +61,12 @@ pub(super) struct Cluster {
     has_written: AtomicBool,
     /// True if the proxies of the servers that hang now have had their time to move.
     has_waited_for_moves: AtomicBool,
-}
-
-/// Instances of a version, each as `ID on NODE`.
-#[derive(Default)]
-pub(super) struct Health {
-    pub(super) passing: BTreeSet<String>,
-    /// Critical ones that aren't in maintenance.
-    pub(super) failing: BTreeSet<String>,
-    lacks_sidecar: bool,
-    /// True if the credential may not read all instances of the service.
-    is_partial: bool,
-    /// Time after which the checks of each passing one would show a failure.
-    noticed_within: Duration,
-}
-
-impl Health {
-    /// Fails if the version can't take its share. The others would get it, and nothing would show that.
-    pub(super) fn check_serves(&self, version: &str) -> Result<(), String> {
-        if self.is_partial {
-            return Err("the credential may not read all nodes of the service".into());
-        }
-        if self.passing.is_empty() {
-            return Err(format!("{version} has no healthy instance"));
-        }
-        if self.lacks_sidecar {
-            return Err(format!("no instance of {version} has a healthy sidecar"));
-        }
-        Ok(())
-    }
+    /// Size that each version has had during the rollout.
+    sizes: Mutex<BTreeMap<String, PeakSize>>,
+    /// Part of it, in percent, that calls must reach.
+    pub(super) min_healthy: u8,
+    /// Longest time from one write of this command to its next.
+    step_time_max: Duration,
 }
 
 impl Cluster {
@@ -137,6 +123,15 @@ impl Cluster {
             first_index: splitter.modify_index,
             has_written: false.into(),
             has_waited_for_moves: false.into(),
+            sizes: Mutex::new(
+                progress
+                    .most_instances
+                    .iter()
+                    .map(|(version, most)| (version.clone(), PeakSize::resumed(*most)))
+                    .collect(),
+            ),
+            min_healthy: rollout.min_healthy,
+            step_time_max: rollout.step_time_max().saturating_add(STEP_OVERHEAD),
             client: client.clone(),
         };
         if Progress::of(&splitter.content).is_some() {
@@ -255,20 +250,30 @@ impl Cluster {
                 .checks
                 .iter()
                 .filter_map(|check| CheckId::parse(&check.definition.as_ref()?.id).ok());
-            let (name, has_weight) =
-                (format!("{} on {node}", service.id), service.weights.is_none_or(|it| it.passing > 0));
-            if endpoint.held || endpoint.status() == v1::Status::Critical {
-                health.failing.extend((!ids.any(|id| id.is_maintenance())).then_some(name));
-            } else if endpoint.status() == v1::Status::Passing && has_weight {
-                health.passing.insert(name);
+            let name = format!("{} on {node}", service.id);
+            let weight = |weights: v1::Weights| match endpoint.status() {
+                v1::Status::Warning => weights.warning,
+                _ => weights.passing,
+            };
+            let is_critical = endpoint.held || endpoint.status() == v1::Status::Critical;
+            if is_critical && !ids.any(|id| id.is_maintenance()) {
+                health.failing.insert(name);
+            } else if is_critical || service.weights.is_some_and(|it| it.passing == 0) {
+                health.resting.insert(name);
+            } else if service.weights.map(weight) == Some(0) {
+                health.failing.insert(name);
+            } else {
+                health.serving.insert(name);
                 health.noticed_within = health.noticed_within.max(plan::time_to_notice(&endpoint));
             }
         }
         if self.is_in_mesh {
             let sidecars = catalog.mesh_instances(&self.service, filter).await?;
-            health.lacks_sidecar = sidecars.iter().all(|sidecar| sidecar.status() == v1::Status::Critical);
+            health.sidecars = Some(sidecars.iter().filter(|it| it.status() != v1::Status::Critical).count());
         }
-        Ok(health)
+        let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        let expected = sizes.entry(version.to_owned()).or_default().observe(&health);
+        Ok(Health { expected, ..health })
     }
 
     /// Reason why one of the first versions couldn't take its share again.
@@ -277,7 +282,9 @@ impl Cluster {
         {
             let health = patiently(|| self.health(&share.version)).await?;
             // Instances that can't be seen aren't gone, and they had these shares before.
-            if let Some(problem) = health.check_serves(&share.version).err().filter(|_| !health.is_partial) {
+            if let Some(problem) =
+                health.check_has_enough(&share.version, self.min_healthy).err().filter(|_| !health.is_partial)
+            {
                 return Ok(Some(problem));
             }
         }
@@ -303,7 +310,27 @@ impl Cluster {
 
     /// Stores a step, and returns the index of the split.
     pub(super) async fn store(&self, step: &Progress) -> Result<u64, Failure> {
-        let text = serde_json::to_string(step).expect("it has only texts and numbers");
+        self.store_until(step, OsClock.wall().0.saturating_add(Ttl::from(self.step_time_max).0)).await
+    }
+
+    /// Records that nothing watches this rollout any more, so that the overview says so at once.
+    pub(super) async fn record_stop(&self, progress: &Progress) {
+        let recording = async {
+            let splitter = EditedEntry::<Splitter>::read(&self.client.mesh, &self.service).await.ok()?;
+            let step = Progress::of(&splitter.content).filter(|stored| stored.run == progress.run)?;
+            self.store_until(&step, 0).await.ok()
+        };
+        // Otherwise the overview says it when the step is overdue.
+        let _ = timeout(STOP_RECORDED_WITHIN, recording).await;
+    }
+
+    async fn store_until(&self, step: &Progress, watched_until_ms: u64) -> Result<u64, Failure> {
+        let most_instances = {
+            let sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+            sizes.iter().map(|(version, size)| (version.clone(), size.expected())).collect()
+        };
+        let stored = Progress { most_instances, watched_until_ms: Some(watched_until_ms), ..step.clone() };
+        let text = serde_json::to_string(&stored).expect("it has only texts and numbers");
         let shares = step.shares();
         patiently(|| self.write(step, &shares, Some(&text))).await
     }

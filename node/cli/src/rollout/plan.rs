@@ -26,6 +26,12 @@ pub(super) struct Progress {
     pub(super) run: u32,
     /// True if it has a check. Only that is stored, because no command from the registry is run.
     pub(super) has_check: bool,
+    /// Most instances that each version has had. Release 0.6.0 stores neither this nor the following.
+    #[serde(default)]
+    pub(super) most_instances: BTreeMap<String, usize>,
+    /// Wall time by which a running command has written again. After it, the overview calls the rollout stopped.
+    #[serde(default)]
+    pub(super) watched_until_ms: Option<u64>,
 }
 
 impl Progress {
@@ -63,7 +69,15 @@ impl Progress {
             first.push(Share { version: to.into(), percent: 0.0 });
         }
         let own = first.iter().find(|share| will_do(&share.version, to)).cloned().expect("it was just added");
-        Ok(Self { to: own.version, percent: own.percent, first, run, has_check: false })
+        Ok(Self {
+            to: own.version,
+            percent: own.percent,
+            first,
+            run,
+            has_check: false,
+            most_instances: BTreeMap::new(),
+            watched_until_ms: None,
+        })
     }
 
     /// Takes over the options of the command, unless they drop a check or would leave lookups unsteered.

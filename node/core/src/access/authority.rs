@@ -33,6 +33,8 @@ tagged_fields! {
         kept_grants: Vec<Bytes> => KeptGrants,
         /// Rules of its operator at the end of the identity. The kept grants stay within them.
         last_rules: Option<RuleSet> => LastRules,
+        /// Creator, or the last one who has replaced its key. The core sets it. Since level 10.
+        creator: Option<super::Creator> => Creator,
     }
 }
 

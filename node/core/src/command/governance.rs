@@ -227,6 +227,7 @@ impl GovernanceChange {
                 Feature::BrowserLogins
             }
             Self::SetToken(token) if token.creator.is_some() => Feature::CreatorsRecorded,
+            Self::SetAuthority(authority) if authority.creator.is_some() => Feature::AllPeopleAreCreators,
             Self::SetAuthority(authority)
                 if !authority.kept_grants.is_empty() || authority.last_rules.is_some() =>
             {

@@ -35,6 +35,14 @@ impl ServicePattern {
         Ok(all.iter().filter(|one| !is_covered(one)).cloned().collect())
     }
 
+    /// True if it names the service with this name in lower case.
+    pub fn matches(&self, service: &ServiceName) -> bool {
+        match self {
+            Self::Name(name) => name == service,
+            Self::Prefix(prefix) => service.as_str().starts_with(prefix.as_str()),
+        }
+    }
+
     fn parse(text: &str) -> Result<Self, NameError> {
         Ok(match text.strip_suffix('*') {
             Some("") => Self::Prefix(ServiceName::least()),

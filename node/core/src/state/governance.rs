@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::{
-    access::{ANONYMOUS, AccessSettings, Authorization, Need, RequestAuthor, Token},
+    access::{ANONYMOUS, AccessSettings, Authority, Authorization, Creator, Need, RequestAuthor, Token},
     command::{Command, GovernanceChange, GovernanceUpdate},
     event::Change,
     feature::Feature,
@@ -71,16 +71,36 @@ impl State {
         Ok(Outcome::Governance(done))
     }
 
-    /// Update of a token with its creator: the author for a new token, and the stored one otherwise. `None` for
-    /// other updates.
+    /// Creator of the rows that an author makes. `None` without a credential.
+    pub(super) fn creator(&self, author: &RequestAuthor) -> Option<Creator> {
+        let creator = self.governance.creator(author)?;
+        let person =
+            || self.has(Feature::AllPeopleAreCreators).then(|| self.governance.person_behind(author))?;
+        Some(Creator { operator: creator.operator.or_else(person), ..creator })
+    }
+
+    /// Update of a token or an authority with its creator: the author for a new token or key, and the stored one
+    /// otherwise. `None` for other updates.
     fn with_creator(&self, update: &GovernanceUpdate, author: &RequestAuthor) -> Option<GovernanceUpdate> {
+        if let GovernanceChange::SetAuthority(authority) = &update.change {
+            let stored = self
+                .governance
+                .authorities()
+                .get(&authority.name)
+                .filter(|row| row.content.key == authority.key);
+            let creator = stored.map_or_else(|| self.creator(author), |row| row.content.creator.clone());
+            let change = GovernanceChange::SetAuthority(Authority { creator, ..authority.clone() });
+            return self
+                .has(Feature::AllPeopleAreCreators)
+                .then_some(GovernanceUpdate { change, guard: update.guard });
+        }
         let GovernanceChange::SetToken(token) = &update.change else { return None };
         let creator = match self.governance.tokens().get(&token.accessor) {
             _ if !self.has(Feature::CreatorsRecorded) => return None,
             Some(stored) => stored.content.creator.clone(),
             // It stands for everybody, and must not end with whoever gave it a policy.
             None if *token.accessor == *ANONYMOUS => None,
-            None => self.governance.creator(author),
+            None => self.creator(author),
         };
         let change = GovernanceChange::SetToken(Token { creator, ..token.clone() });
         Some(GovernanceUpdate { change, guard: update.guard })

@@ -65,7 +65,7 @@ impl State {
         }
         let mut draft = Draft::new(self, w.index);
         if matches!(change, IdentityChange::Invite(_)) && self.has(Feature::CreatorsRecorded) {
-            draft.creator = self.governance.creator(author);
+            draft.creator = self.creator(author);
         }
         draft.execute(change)?;
         let (governance, changed) = draft.finish();

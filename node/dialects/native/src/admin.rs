@@ -35,13 +35,6 @@ impl Api {
         self.settings.host.as_deref().ok_or_else(none)
     }
 
-    /// Checks that the sender may read data of the server itself.
-    fn check_operator<T>(&self, request: Request<T>) -> Result<(), Error> {
-        let (cx, _) = self.open(request);
-        let view = self.registry.newest_view(&cx);
-        view.require(Need::unnamed(Access::Read, Resource::Operator))
-    }
-
     async fn begin_snapshot(&self, cx: &Context) -> Result<(SnapshotSender, v1::SnapshotStart), Error> {
         let view = self.registry.consistent_view(cx).await?;
         let state = view.ask(&WholeState)?.value;
@@ -86,8 +79,15 @@ impl Admin for Api {
         &self,
         request: Request<v1::DiagnoseRequest>,
     ) -> Result<Response<v1::DiagnoseResponse>, Status> {
-        self.check_operator(request)?;
-        Ok(Response::new(self.host()?.diagnose().await))
+        let view = self.registry.newest_view(&self.open(request).0);
+        view.require(Need::unnamed(Access::Read, Resource::Operator))?;
+        let began = tokio::time::Instant::now();
+        let findings = spine_registry::overview::unfinished(&view, &*self.registry);
+        let findings = findings.into_iter().map(crate::overview::finding).collect();
+        let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let diagnosis = self.host()?.diagnose().await;
+        let took_us = diagnosis.took_us.saturating_add(took_us);
+        Ok(Response::new(v1::DiagnoseResponse { findings, took_us, ..diagnosis }))
     }
 
     async fn debug(&self, request: Request<v1::DebugRequest>) -> Result<Response<v1::DebugResponse>, Status> {

@@ -52,6 +52,7 @@ fn declared(service: &str, method: &str) -> Option<CallClass> {
             HEARTBEAT: Register;
             WRITE: UpdateInstance Deregister
         }
+        Effects { READ: PreviewChanges }
         Election { READ: Leader Observe; KEY_WRITE: Campaign Proclaim Resign }
         Enrollment { READ: Describe; WRITE: Enroll Renew }
         Events { READ: ListEvents; KEY_WRITE: FireEvent }
@@ -83,6 +84,7 @@ fn declared(service: &str, method: &str) -> Option<CallClass> {
         Overview { READ: GetOverview GetServiceHistory }
         Proxies { READ: ListProxies }
         Queries { READ: ExecuteQuery ExplainQuery }
+        Relay { READ: AskServer }
         Restore { WRITE: RestoreSnapshot }
         Secrets {
             READ: GetSecret ListSecrets SealStatus;

@@ -14,6 +14,7 @@ mod autopilot;
 mod calls;
 mod catalog;
 mod decode;
+mod effects;
 mod encode;
 mod events;
 mod feed;
@@ -211,6 +212,7 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         .add_service(bounded!(v1::mirror_server::MirrorServer<Api>))
         .add_service(bounded!(v1::objects_server::ObjectsServer<Api>))
         .add_service(bounded!(v1::overview_server::OverviewServer<Api>))
+        .add_service(bounded!(v1::effects_server::EffectsServer<Api>))
         .add_service(bounded!(v1::admin_server::AdminServer<Api>))
         .add_service(
             readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),

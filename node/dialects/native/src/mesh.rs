@@ -350,7 +350,7 @@ fn plan(wire: v1::RegisterSidecarRequest, own: NodeName) -> Decoded<PlanSidecar>
     Ok(PlanSidecar { instance: InstanceKey { node, id }, scope, source: SidecarSource::Itself(changes) })
 }
 
-fn kind(wire: &str) -> Decoded<ConfigKind> {
+pub(super) fn kind(wire: &str) -> Decoded<ConfigKind> {
     let unknown = || invalid("there is no such kind of config entries; an example is service-defaults");
     ConfigKind::parse(wire).map_or_else(unknown, Ok)
 }

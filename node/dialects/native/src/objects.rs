@@ -2,11 +2,12 @@
 
 mod typed;
 
-use spine_core::{GovernanceTables, Index, Rejection, access::Governance};
+use spine_core::{Dialect, GovernanceTables, Index, Rejection, access::Governance};
 use spine_model::{Ignored, objects::Definition};
 use spine_proto::v1::{self, object_content::Kind as Content, objects_server::Objects};
 use spine_registry::{
     limits::BODY_BYTES_MAX,
+    login,
     objects::{DeleteOutcome, GovernanceKind, Object, ObjectKind, ObjectStore, PutOptions, PutOutcome},
     read::Read,
     registry::{Context, Error},
@@ -74,7 +75,10 @@ impl Objects for Api {
                 return Ok(Response::new(v1::PutObjectResponse { conflict: true, ..Default::default() }));
             }
         };
+        let warnings =
+            if options.check_only { Vec::new() } else { self.login_warnings(&object.object).await };
         Ok(Response::new(v1::PutObjectResponse {
+            warnings,
             conflict: false,
             changed,
             object: Some(self.encoded(&cx, object)),
@@ -97,6 +101,21 @@ impl Objects for Api {
 }
 
 impl Api {
+    /// Mistakes in an auth method or a binding rule that the sender has just written.
+    async fn login_warnings(&self, written: &Definition) -> Vec<String> {
+        let view = self.registry.newest_view(&Context::new(Dialect::Internal));
+        let Ok(tables) = view.ask(&GovernanceTables).map(|it| it.value) else { return Vec::new() };
+        let id = written.id().into();
+        let server = self.registry.access().identities().and_then(|it| it.of_server());
+        match (written, tables.auth_methods().get(&id).zip(server), tables.binding_rules().get(&id)) {
+            (Definition::AuthMethod(_), Some((row, server)), _) => {
+                Vec::from_iter(server.try_provider(&row.content).await)
+            }
+            (Definition::BindingRule(_), _, Some(row)) => login::rule_warnings(&tables, &row.content),
+            _ => Vec::new(),
+        }
+    }
+
     fn encoded(&self, cx: &Context, stored: Object) -> v1::Object {
         let tables = self.tables_of_tokens(cx, matches!(stored.object, Definition::Token(_)));
         encoded(stored, tables.as_ref())
@@ -122,16 +141,19 @@ async fn from_json(
     check_only: bool,
 ) -> Result<Definition, Status> {
     objects.check_sender(kind, check_only).await?;
+    Ok(read_definition(kind, json)?)
+}
+
+pub(super) fn read_definition(kind: ObjectKind, json: &str) -> Result<Definition, Error> {
     check_size(json)?;
-    let definition = match kind {
+    match kind {
         ObjectKind::Governance(GovernanceKind::Policy) => read(json, Definition::Policy),
         ObjectKind::Governance(GovernanceKind::Role) => read(json, Definition::Role),
         ObjectKind::Governance(GovernanceKind::Token) => read(json, Definition::Token),
         ObjectKind::Governance(GovernanceKind::AuthMethod) => read(json, Definition::AuthMethod),
         ObjectKind::Governance(GovernanceKind::BindingRule) => read(json, Definition::BindingRule),
         ObjectKind::PreparedQuery => read(json, Definition::PreparedQuery),
-    };
-    Ok(definition?)
+    }
 }
 
 fn read<T: spine_model::objects::Object>(
@@ -164,7 +186,7 @@ fn check_size(json: &str) -> Result<(), Error> {
     if size > limit { Err(Rejection::TooLarge { what: "object".into(), size, limit }.into()) } else { Ok(()) }
 }
 
-fn kind(wire: i32) -> Decoded<ObjectKind> {
+pub(super) fn kind(wire: i32) -> Decoded<ObjectKind> {
     Ok(ObjectKind::Governance(match v1::ObjectKind::try_from(wire) {
         Ok(v1::ObjectKind::Policy) => GovernanceKind::Policy,
         Ok(v1::ObjectKind::Role) => GovernanceKind::Role,

@@ -30,12 +30,11 @@ impl v1::overview_server::Overview for Api {
         let view = self.registry.newest_view(&cx);
         view.require_credential()?;
         let servers = overview::ask_leader(&*self.registry, &view).await;
-        let (status, wall) = (self.registry.status(), view.wall());
+        let (registry, wall) = (self.registry.clone(), view.wall());
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
-        let stale = status.leader.is_none();
+        let stale = registry.status().leader.is_none();
         let (client, clients) = (view.client(), overview::clients(&view, &*self.registry));
-        let full = overview::full_state(&view, &*self.registry);
-        let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref(), CHANGES_SHOWN);
+        let read = move || overview::of(&view, &*registry, servers.as_ref(), upkeep.as_ref(), CHANGES_SHOWN);
         // It mustn't wait behind clients' costly work, least of all while many checks fail.
         let found = self.workers().make(&client, Effort::Brief, read).await?;
         // A service that is down must not also be called degraded.
@@ -54,7 +53,6 @@ impl v1::overview_server::Overview for Api {
             wall_ms: wall.0,
             findings: [found.cluster, found.restart]
                 .into_iter()
-                .chain(full)
                 .chain(found.upkeep)
                 .chain([clients])
                 .map(finding)
@@ -93,9 +91,9 @@ impl v1::overview_server::Overview for Api {
     }
 }
 
-fn finding(Finding { subject, status, text }: Finding) -> v1::OverviewFinding {
+pub(crate) fn finding(Finding { subject, status, text, remedy }: Finding) -> v1::OverviewFinding {
     let status = status.map_or(v1::Status::Unspecified, encode::status).into();
-    v1::OverviewFinding { subject: subject.into(), status, text }
+    v1::OverviewFinding { subject: subject.into(), status, text, remedy }
 }
 
 fn failure(failure: &Failure) -> v1::FailingSubject {

@@ -161,7 +161,7 @@ fn demand(path: &str) -> Demand {
         | ("Mirror", "UpdateMirror")
         | ("Secrets", "RotateSeal") => right(Access::Write, Resource::Operator),
         // Their large messages may be reads.
-        ("KV" | "Transactions" | "Watch", _) => Demand::AnyAccess,
+        ("KV" | "Transactions" | "Watch" | "Effects", _) => Demand::AnyAccess,
         _ => Demand::AnyWrite,
     }
 }

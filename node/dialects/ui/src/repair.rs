@@ -182,7 +182,7 @@ impl Repair {
 
     fn plan(&self, visit: &Visit) -> Result<Plan, Error> {
         visit.view.require(self.need())?;
-        match self {
+        let mut plan = match self {
             Self::Drain(subject) => drain::begin(visit, subject),
             Self::EndDrain(subject) => drain::end(visit, subject),
             Self::Split(name) => split::plan(visit, name),
@@ -190,7 +190,14 @@ impl Repair {
             Self::ReleaseHold => hold::plan(visit),
             Self::RevokeToken(accessor) => credential::token(visit, accessor),
             Self::RevokeGrant(id) => credential::grant(visit, id),
+        }?;
+        if let Ok(change) = &mut plan.change {
+            let commands = Vec::from_iter(change.write.command());
+            let effects = spine_registry::effects::of(&visit.view, &visit.status.datacenter, commands)?;
+            // They may begin with a name, which keeps its spelling.
+            change.warnings.splice(..0, effects.iter().map(|effect| format!("Warning: {effect}.")));
         }
+        Ok(plan)
     }
 
     /// Plans on a state that has all acknowledged writes, which this server may not have applied yet.

@@ -1,6 +1,8 @@
 //! Selectors on the claims of a JWT, some of which may be missing.
 
-use super::{Expr, Filter, Match, Scalar, Test};
+use serde_json::Value;
+
+use super::{Evaluation, Expr, Filter, Match, Scalar, Test};
 
 impl Filter {
     /// Compares a missing entry of a map as an empty text, while `in` still tells whether the map has it.
@@ -12,6 +14,53 @@ impl Filter {
     /// True if any comparison reads the entry `name` of the map `map`, or asks whether it is there.
     pub fn uses_entry(&self, map: &str, name: &str) -> bool {
         uses_entry(&self.expr, map, name)
+    }
+
+    /// Entries that the comparisons read, each as its map and its name.
+    pub fn entries(&self) -> Vec<(&str, &str)> {
+        let (mut entries, mut unread) = (Vec::new(), vec![&self.expr]);
+        while let Some(expr) = unread.pop() {
+            match expr {
+                Expr::Any(parts) | Expr::All(parts) => unread.extend(parts),
+                Expr::Not(inner) => unread.push(inner),
+                Expr::Match(Match { path, test, .. }) => match (&path[..], test) {
+                    ([map], Test::Contains(name)) | ([map, name], _) => {
+                        entries.push((map.as_str(), name.as_str()));
+                    }
+                    _ => {}
+                },
+            }
+        }
+        entries
+    }
+
+    /// Result for all holders, if it is the same because no holder has the entries for which `is_missing` is true.
+    /// `of_nobody` is a holder without any entry.
+    pub fn result_for_all(&self, is_missing: &dyn Fn(&str, &str) -> bool, of_nobody: &Value) -> Option<bool> {
+        result_for_all(&self.expr, &|comparison| {
+            let (([map], Test::Contains(name)) | ([map, name], _)) = (&comparison.path[..], &comparison.test)
+            else {
+                return None;
+            };
+            is_missing(map, name).then(|| {
+                Evaluation { steps_left: usize::MAX }.compare(comparison, &comparison.path, of_nobody)
+            })
+        })
+    }
+}
+
+fn result_for_all(expr: &Expr, of_comparison: &dyn Fn(&Match) -> Option<bool>) -> Option<bool> {
+    // One part with the deciding result is enough. Otherwise all parts must be known.
+    let combined = |parts: &[Expr], deciding: bool| {
+        let results: Vec<_> = parts.iter().map(|part| result_for_all(part, of_comparison)).collect();
+        let is_known = results.iter().all(Option::is_some);
+        if results.contains(&Some(deciding)) { Some(deciding) } else { is_known.then_some(!deciding) }
+    };
+    match expr {
+        Expr::Any(parts) => combined(parts, true),
+        Expr::All(parts) => combined(parts, false),
+        Expr::Not(inner) => result_for_all(inner, of_comparison).map(|result| !result),
+        Expr::Match(comparison) => of_comparison(comparison),
     }
 }
 

@@ -24,7 +24,7 @@ impl Evaluation {
     }
 
     /// Evaluates a comparison at a path. If the path crosses a list, one matching element is enough.
-    fn compare(&mut self, comparison: &Match, path: &[String], value: &Value) -> bool {
+    pub(super) fn compare(&mut self, comparison: &Match, path: &[String], value: &Value) -> bool {
         if !self.take(LOOKUP_STEPS) {
             return false;
         }

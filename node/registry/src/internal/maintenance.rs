@@ -36,17 +36,21 @@ impl Maintenance {
         reason: Option<&str>,
         output: &str,
     ) -> Result<MaintenanceSet, Error> {
+        let Applied { index, result } = registry.propose(cx, self.beginning(reason, output)?).await?;
+        Ok(MaintenanceSet { index, changed: matches!(result?, Outcome::Registered { changed: true }) })
+    }
+
+    /// Command that begins the maintenance.
+    pub fn beginning(&self, reason: Option<&str>, output: &str) -> Result<Command, NameError> {
         let check = CheckDefinition { output: output.into(), ..check(self.instance.clone(), reason)? };
-        let register = Register {
+        Ok(Command::Register(Box::new(Register {
             node: self.node.clone(),
             node_update: None,
             service: None,
             checks: vec![check],
             existing: ExistingChecks::Keep,
             heartbeat: None,
-        };
-        let Applied { index, result } = registry.propose(cx, Command::Register(Box::new(register))).await?;
-        Ok(MaintenanceSet { index, changed: matches!(result?, Outcome::Registered { changed: true }) })
+        })))
     }
 
     /// Ends the maintenance. `scope` says in which role the sender speaks for the node.

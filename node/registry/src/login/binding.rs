@@ -113,6 +113,18 @@ pub(super) fn check(
     name(rule, &sample).map(drop)
 }
 
+/// Says so if the role or the policy of a rule doesn't exist. A name with values of the credential can't be checked.
+pub(super) fn missing_link(governance: &Governance, rule: &BindingRule) -> Option<String> {
+    let (kind, exists) = match rule.kind {
+        BindingKind::Role => {
+            ("role", governance.roles().iter().any(|(_, row)| row.content.name == rule.name))
+        }
+        BindingKind::Policy => ("policy", policy(governance, &rule.name).is_some()),
+        BindingKind::Service | BindingKind::Node | BindingKind::Template => return None,
+    };
+    (!exists && !rule.name.contains("${")).then(|| format!("there is no {kind} {}", rule.name))
+}
+
 /// True if a rule applies to the holder. An invalid selector selects nobody.
 pub(super) fn selects(
     rule: &BindingRule,

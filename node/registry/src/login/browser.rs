@@ -144,13 +144,7 @@ pub async fn begin(
         return Err(refused("the login needs a random client nonce"));
     }
     let provider = server.providers.discover(&config.provider).await?;
-    // Even a slash at the end counts, and the person would learn that only after the login.
-    if config.jwt.issuer() != Some(provider.issuer.as_str()) {
-        return Err(refused(&format!(
-            "the OIDC provider calls itself {:?}; set OIDCDiscoveryURL to exactly that",
-            provider.issuer
-        )));
-    }
+    provider.check_issuer(config)?;
     let pending = Pending {
         method,
         method_index: row.modify_index.0,
@@ -203,7 +197,13 @@ pub async fn verify(
         secret =
             Some(client_secret::read(registry, &pending.method, &pending.issuer).await?.ok_or_else(missing)?);
     }
-    let claims = server.claims(config, &pending, callback.code, secret.as_deref()).await?;
+    let claims = server.claims(config, &pending, callback.code, secret.as_deref()).await;
+    let claims = claims.inspect_err(|error| {
+        // The provider's own failures are logged where they occur.
+        if !matches!(error, IdentityError::Unavailable(_) | IdentityError::Configuration(_)) {
+            tracing::warn!(method = %pending.method, "a login has failed: {error}");
+        }
+    })?;
     let identity = jwt::identity(&config.jwt, &claims)?;
     // An unverified address would put somebody else's name into the audit trail.
     let name = jwt::claim(&claims, &config.name_claim)
@@ -219,7 +219,11 @@ impl Person {
     pub async fn log_in(&self, registry: &dyn Registry, cx: &Context) -> Result<LoginToken, LoginFailure> {
         let order = LoginOrder { method: &self.method, credential: "", description: &self.name };
         // The provider may have used up the request's time.
-        issue(registry, &cx.with_default_deadline(), &order, Some(&self.identity)).await
+        let issued = issue(registry, &cx.with_default_deadline(), &order, Some(&self.identity)).await;
+        issued.inspect_err(|error| {
+            let rules: Vec<_> = self.rules(registry).into_iter().map(|(rule, _)| rule).collect();
+            tracing::warn!(method = %self.method, person = self.name, ?rules, "a login has failed: {error}");
+        })
     }
 
     /// Claims as binding rules see them, in JSON.
@@ -227,7 +231,7 @@ impl Person {
         self.identity.fields.to_string()
     }
 
-    /// Binding rules of the method, each as a sentence, with true if it selects the person.
+    /// Binding rules of the method, each as a sentence, with true if it gives the person a right.
     pub fn rules(&self, registry: &dyn Registry) -> Vec<(String, bool)> {
         let state = registry.hub().newest();
         let rules = state.governance().binding_rules().iter().map(|(_, row)| &row.content);
@@ -235,10 +239,14 @@ impl Person {
             let selector = if rule.selector.is_empty() { "everybody" } else { &rule.selector };
             let kind = spine_model::objects::BindingRule::type_of(rule.kind);
             let is_unverified = binding::uses_unverified_address(rule, &self.identity);
-            let remark = if is_unverified { " (your email address isn't verified)" } else { "" };
+            let missing = binding::missing_link(state.governance(), rule);
+            let remark =
+                is_unverified.then(|| "your email address isn't verified".to_owned()).or(missing.clone());
+            let remark = remark.map(|remark| format!(" ({remark})")).unwrap_or_default();
             (
                 format!("{selector} gets the {kind} {}{remark}", rule.name),
-                binding::selects(rule, &self.identity, AuthMethodKind::Oidc, super::NOTATION),
+                missing.is_none()
+                    && binding::selects(rule, &self.identity, AuthMethodKind::Oidc, super::NOTATION),
             )
         });
         rules.collect()
@@ -259,10 +267,12 @@ impl Identities {
         let grant =
             [("code", code), ("redirect_uri", &pending.redirect), ("code_verifier", &pending.verifier)];
         let tokens = self.providers.exchange(config, &provider, grant, secret).await?;
-        let keys =
-            self.keys.fetched_from(&provider.keys, jwt::origin(&tokens.id_token)?.1.as_deref()).await?;
+        let keys = self
+            .keys
+            .fetched_from(&provider.keys, jwt::key_of_id_token(&tokens.id_token)?.as_deref())
+            .await?;
         let mut claims =
-            Value::Object(jwt::verified_claims(&config.jwt, &keys, &tokens.id_token, self.now())?);
+            Value::Object(jwt::claims_of_id_token(&config.jwt, &keys, &tokens.id_token, self.now())?);
         if claims["nonce"] != *pending.nonce {
             return Err(unacceptable("it belongs to another login"));
         }
@@ -272,9 +282,14 @@ impl Identities {
             return Err(unacceptable("it was issued to another client, or names nobody"));
         }
         let mapped = || config.jwt.claim_mappings.keys().chain(config.jwt.list_claim_mappings.keys());
-        if mapped().chain([&config.name_claim]).any(|name| jwt::claim(&claims, name).is_none())
-            && let Some(further) = self.providers.userinfo(config, &provider, &tokens).await?
-        {
+        let is_missing = |name: &String| jwt::claim(&claims, name).is_none();
+        let further = match (mapped().any(is_missing), is_missing(&config.name_claim)) {
+            (true, _) => self.providers.userinfo(config, &provider, &tokens).await?,
+            // The name gives no right, and some providers refuse all calls of their userinfo.
+            (false, true) => self.providers.userinfo(config, &provider, &tokens).await.unwrap_or_default(),
+            (false, false) => None,
+        };
+        if let Some(further) = further {
             if further.get("sub") != claims.get("sub") {
                 return Err(unacceptable("the provider's userinfo is that of somebody else"));
             }

@@ -42,6 +42,11 @@ impl<'a> Parts<'a> {
             let text = format!("it has {} bytes, at most {JWT_BYTES_MAX} are allowed", token.len());
             return Err(IdentityError::Malformed(text));
         }
+        Self::parse_any_length(token)
+    }
+
+    /// An ID token travels in no header, and only a provider sends it, in a response of limited size.
+    fn parse_any_length(token: &'a str) -> Result<Self, IdentityError> {
         let jwt = UnverifiedJwt::split(token)?;
         Ok(Self {
             header: jwt.header()?,
@@ -70,7 +75,7 @@ pub(super) fn verify(
     token: &str,
     now: WallTime,
 ) -> Result<Identity, IdentityError> {
-    let claims = verified_claims(config, keys, token, now)?;
+    let claims = verified_claims(config, keys, Parts::parse(token)?, now)?;
     let (not_before, expires) = validity(config, &claims)?;
     Ok(Identity {
         not_before: Some(not_before),
@@ -79,14 +84,27 @@ pub(super) fn verify(
     })
 }
 
-/// The same for its claims.
-pub(super) fn verified_claims(
+/// Id of the key with which an ID token says to be signed.
+pub(super) fn key_of_id_token(token: &str) -> Result<Option<String>, IdentityError> {
+    Ok(Parts::parse_any_length(token)?.header.kid)
+}
+
+/// Verifies an ID token, and returns its claims.
+pub(super) fn claims_of_id_token(
     config: &JwtConfig,
     keys: &KeySet,
     token: &str,
     now: WallTime,
 ) -> Result<Claims, IdentityError> {
-    let parts = Parts::parse(token)?;
+    verified_claims(config, keys, Parts::parse_any_length(token)?, now)
+}
+
+fn verified_claims(
+    config: &JwtConfig,
+    keys: &KeySet,
+    parts: Parts<'_>,
+    now: WallTime,
+) -> Result<Claims, IdentityError> {
     let algorithm = algorithm(config, &parts.header)?;
     let claims = &parts.claims;
     if let Some(issuer) = config.issuer()

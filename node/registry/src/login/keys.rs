@@ -241,6 +241,11 @@ impl Keys {
         replied.await.map_err(|_| IdentityError::Unavailable("the server is stopping".to_owned()))?
     }
 
+    /// Fetches keys to see whether that works. A failure isn't kept, so it doesn't delay the first login.
+    pub(super) async fn try_address(&self, address: &KeyAddress) -> Result<(), IdentityError> {
+        Self::fetch(&*self.host, address).await.map(drop).map_err(|error| unavailable(&address.url, &error))
+    }
+
     fn entry(&self, address: &KeyAddress) -> Arc<Fetched> {
         let mut fetched = self.fetched.lock();
         if let Some(entry) = fetched.get(address) {

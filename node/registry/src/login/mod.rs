@@ -8,6 +8,7 @@
 //! credential and `kubernetes` has it verified. Both return an [`Identity`], to which `binding` applies the
 //! rules. A person logs in with a [`browser`], at an OIDC `provider`.
 
+mod advice;
 mod binding;
 pub mod browser;
 pub(crate) mod client_secret;
@@ -35,7 +36,11 @@ use spine_core::{
 };
 use tokio::time::Instant;
 
-pub use self::{binding::is_identity_name, notation::NOTATION};
+pub use self::{
+    advice::{rule_warnings, rules_for_everybody, selects_everybody},
+    binding::is_identity_name,
+    notation::NOTATION,
+};
 use self::{
     keys::{Keys, REFRESHED_AFTER},
     method::{JwtConfig, MethodConfig},

@@ -64,16 +64,19 @@ impl Providers {
             return found.clone();
         }
         let _turn = self.turn()?;
-        let found = self.ask(address, configuration_of(&address.url), None, None).await;
-        let found = found
-            .and_then(|it| Provider::new(address, it).map_err(|problem| unavailable(address, &problem)))
-            .map(Arc::new);
+        let found = self.discover_anew(address).await;
         let mut known = self.known.lock();
         if known.len() >= spine_core::limits::AUTH_METHODS_MAX {
             known.clear();
         }
         known.insert(address.clone(), (Instant::now(), found.clone()));
         found
+    }
+
+    /// Asks a provider for its addresses, and keeps nothing.
+    pub(super) async fn discover_anew(&self, address: &KeyAddress) -> Result<Arc<Provider>, IdentityError> {
+        let found = self.ask(address, configuration_of(&address.url), None, None).await?;
+        Provider::new(address, found).map(Arc::new).map_err(|problem| unavailable(address, &problem))
     }
 
     /// Exchanges a code. `grant` has the fields of the login.
@@ -158,6 +161,17 @@ struct Configuration {
 }
 
 impl Provider {
+    /// Even a slash at the end counts, and the person would learn that only after the login.
+    pub(super) fn check_issuer(&self, config: &OidcConfig) -> Result<(), IdentityError> {
+        if config.jwt.issuer() == Some(self.issuer.as_str()) {
+            return Ok(());
+        }
+        Err(IdentityError::Configuration(format!(
+            "the OIDC provider calls itself {:?}; set OIDCDiscoveryURL to exactly that",
+            self.issuer
+        )))
+    }
+
     fn new(address: &KeyAddress, found: Configuration) -> Result<Self, String> {
         if found.issuer.trim_end_matches('/') != address.url.as_str().trim_end_matches('/') {
             return Err(format!("it says that it is {:?}", found.issuer));
@@ -192,7 +206,16 @@ fn with_remedy(error: IdentityError) -> IdentityError {
 }
 
 fn unavailable(provider: &KeyAddress, problem: &str) -> IdentityError {
-    IdentityError::Unavailable(format!("the OIDC provider {}: {problem}", provider.url))
+    let is_configuration = provider.url.path().ends_with("/.well-known/openid-configuration");
+    let remedy = if is_configuration {
+        "; leave /.well-known/openid-configuration out of OIDCDiscoveryURL"
+    } else {
+        ""
+    };
+    let text = format!("the OIDC provider {}: {problem}{remedy}", provider.url);
+    // Strangers cause these no faster than the provider answers `PROVIDER_CALLS_MAX` calls.
+    tracing::warn!("{text}");
+    IdentityError::Unavailable(text)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use spine_model::{duration::GoDuration, limits::BIND_NAME_BYTES_MAX, objects as 
 use super::{ObjectError, ObjectStore};
 use crate::{
     access::{ExternalIdentities, IdentityError},
-    login::NOTATION,
+    login::{NOTATION, selects_everybody},
 };
 
 /// Verifier of credentials of other systems, or the error of a server without one.
@@ -126,6 +126,13 @@ pub(super) fn set_rule(
     let missing = || ObjectError::Invalid(format!("cannot find auth method with name {:?}", rule.method));
     let method = tables.auth_methods().get(&rule.method).ok_or_else(missing)?;
     identities?.check_rule(&method.content, &rule)?;
+    // A stored rule keeps working, and may be written again.
+    let is_new = tables.binding_rules().get(&rule.id).is_none_or(|row| row.content.selector != rule.selector);
+    if let Some(problem) = is_new.then(|| selects_everybody(tables, &rule)).flatten() {
+        return Err(invalid_selector(format!(
+            "{problem}; correct the name, or leave the selector out to admit everybody"
+        )));
+    }
     Ok(GovernanceChange::SetBindingRule(rule))
 }
 

@@ -244,6 +244,27 @@ impl ObjectStore<'_> {
         Err(contended())
     }
 
+    /// Command that would replace a stored row, for its preview. `None` for a new row, which takes nothing away.
+    pub async fn planned_put(&self, mut definition: Definition) -> Result<Option<Command>, ObjectError> {
+        if let Definition::Token(token) = &mut definition {
+            // With a secret, the preview would tell whether a guess is right.
+            token.secret_id.clear();
+            token.auth_method.clear();
+        }
+        let draft = Draft::new(self, definition).await?;
+        let rows = self.rows(draft.kind()).await?;
+        let Some(id) = draft.stored(&rows).map(|row| row.object.id()) else { return Ok(None) };
+        let change = draft.plan(self, &rows, Target::Stored(&id), &Assumed::default())?.change;
+        Ok(Some(Command::Governance(GovernanceUpdate::always(change).into())))
+    }
+
+    /// Command that would delete a row, for its preview. `None` if there is no such row.
+    pub async fn planned_delete(&self, kind: Kind, name: &str) -> Result<Option<Command>, ObjectError> {
+        let rows = self.rows(kind).await?;
+        let change = rows.find(name, name).map(|row| self.removal(kind, &rows.tables, &row.object.id()));
+        Ok(change.transpose()?.map(|change| Command::Governance(GovernanceUpdate::always(change).into())))
+    }
+
     fn removal(&self, kind: Kind, tables: &Governance, id: &str) -> Result<GovernanceChange, ObjectError> {
         match kind {
             Kind::Policy => policy::removal(id),

@@ -15,6 +15,8 @@ pub(super) const SUBJECTS: [&str; 3] = [MASS_FAILURE, CERTIFICATES, BACKUPS];
 
 /// Remaining life at which a certificate that an operator must replace causes a warning.
 const EXPIRY_WARN: Duration = Duration::from_hours(14 * 24);
+/// The same for the root of the mesh's CA. Its rotation takes time, because each proxy must learn the new one first.
+pub const MESH_ROOT_WARN: Duration = Duration::from_hours(365 * 24);
 const EMBEDDED: &str = "unknown, because this registry is embedded in another program";
 
 /// Facts that only the process of a server knows.
@@ -24,6 +26,8 @@ pub struct Upkeep {
     pub certificates: Vec<(&'static str, Certificate)>,
     /// Scheduled backups. `None` if there are none.
     pub backups: Option<Backups>,
+    /// True for `spine dev`, whose data nobody would miss.
+    pub is_for_development: bool,
 }
 
 /// End of a certificate's life.
@@ -104,11 +108,16 @@ pub(super) fn certificates(upkeep: Option<&Upkeep>, mesh_root: Option<WallTime>,
     let root = mesh_root.map(|expires| {
         (Certificate { expires, renewal_margin: None }, "the root certificate of the mesh".to_owned())
     });
+    let root_left = root.as_ref().map(|(it, _)| it.assess(now).1).filter(|left| *left < MESH_ROOT_WARN);
     let most_urgent = ports.chain(root).min_by_key(|(it, _)| (Reverse(it.assess(now).0), it.expires));
     let Some((certificate, which)) = most_urgent else {
         return Finding::new(CERTIFICATES, Status::Passing, "this server uses none");
     };
     let (status, left) = certificate.assess(now);
+    if let Some(left) = root_left.filter(|_| status == Status::Passing) {
+        let text = format!("the root certificate of the mesh expires in {}", span(left));
+        return Finding::new(CERTIFICATES, Status::Warning, text).with_remedy("run: spine ca rotate");
+    }
     let text = match (status, certificate.renewal_margin) {
         (Status::Critical, _) => format!("{which} has expired"),
         (Status::Warning, Some(_)) => {
@@ -128,11 +137,15 @@ pub(super) fn backups(upkeep: Option<&Upkeep>, server: &NodeStatus) -> Finding {
     let leader = server.leader.as_ref().map(|name| format!(", {name},")).unwrap_or_default();
     let (status, text) = match (upkeep.backups, server.role == Role::Leader) {
         (Some(backups), true) => backups.assess(),
-        (None, true) => (None, "none are scheduled (--backup-to)".into()),
+        (None, _) if upkeep.is_for_development => (None, "none are scheduled (--backup-to)".into()),
+        (None, true) => (Some(Status::Warning), "none are scheduled (--backup-to)".into()),
         (Some(Backups { every, .. }), false) => {
             (None, format!("one is due every {}; only the leader{leader} knows the newest", span(every)))
         }
-        (None, false) => (None, format!("this server has no --backup-to; the leader{leader} may write some")),
+        (None, false) => (
+            Some(Status::Warning),
+            "this server has no --backup-to, so none are written while it leads".into(),
+        ),
     };
     Finding::new(BACKUPS, status, text)
 }

@@ -19,6 +19,7 @@ mod call;
 pub mod late;
 pub mod links;
 pub mod port;
+pub mod relay;
 pub mod services;
 pub mod tls;
 

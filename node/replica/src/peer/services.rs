@@ -5,7 +5,7 @@ use spine_proto::internal::v1::{
 };
 use tonic::service::Routes;
 
-use super::LateService;
+use super::{LateService, relay::RelayService};
 use crate::{
     condition, digests, forward::service::ForwardService, members::service::MembershipService,
     probe::peers::ProbeService, raft::RaftService, startup::hello::HelloService,
@@ -28,6 +28,8 @@ pub struct Services {
     pub condition: LateService<ConditionServer<condition::peers::ConditionService>>,
     /// Probes that are run for other servers.
     pub probes: LateService<ProbeService>,
+    /// Questions of clients that other servers pass on.
+    pub relay: LateService<RelayService>,
 }
 
 impl Services {
@@ -40,5 +42,6 @@ impl Services {
             .add_service(self.digests.clone())
             .add_service(self.condition.clone())
             .add_service(self.probes.clone())
+            .add_service(self.relay.clone())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use spine_core::{
     Command, Feature, GovernanceTables, Rejection, State, WallTime,
-    access::{ANONYMOUS, Access, BUILTIN_POLICIES, Creator, Need, Resource, SecretHash, Token},
+    access::{Access, BUILTIN_POLICIES, Need, Resource, SecretHash},
     identity::{
         ClusterCaStatus, Identity, IdentityChange, IdentityRejection, IdentityRole, Invitation, KeysChange,
         ListIdentities, ListInvitations,
@@ -30,8 +30,6 @@ use super::{
 
 /// Size limit of a request. The largest has the ids of kept grants.
 const REQUEST_BYTES_MAX: usize = 128 << 10;
-/// Number of an operator's tokens that a response lists.
-const TOKENS_LISTED: usize = 1_000;
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -178,8 +176,8 @@ impl v1::identities_server::Identities for Administration {
             (self.registry.hub().newest(), IdentityRole::Operator, &request.get_ref().name);
         let unknown =
             || Error::Refused(IdentityRejection::UnknownIdentity { role, name: name.as_str().into() }.into());
-        let operator = state.identities().get(role, name).ok_or_else(unknown)?;
-        Ok(Response::new(describe_operator(&state, operator, self.registry.access().wall())))
+        let described = super::people::describe(&state, name, self.registry.access().wall());
+        Ok(Response::new(described.ok_or_else(unknown)?))
     }
 
     async fn get_cluster_ca(
@@ -253,38 +251,6 @@ impl v1::identities_server::Identities for Administration {
     }
 }
 
-fn describe_operator(state: &State, operator: &Identity, now: WallTime) -> v1::DescribeOperatorResponse {
-    let (tables, identities) = (state.governance(), state.identities());
-    let is_theirs = |creator: &Option<Creator>| creator.as_ref().is_some_and(|it| it.is_of(&operator.name));
-    let invitations = identities.invitations().filter(|row| is_theirs(&row.creator) && row.is_open(now));
-    let all_tokens = || tables.tokens().iter().map(|(_, row)| &row.content);
-    let tokens = || all_tokens().filter(|token| is_theirs(&token.creator));
-    let is_unattributed = |token: &&Token| {
-        let is_of_cluster = *token.accessor == *ANONYMOUS || identities.with_token(&token.accessor).is_some();
-        token.creator.is_none() && token.origin.is_none() && !is_of_cluster
-    };
-    let encode_token = |token: &Token| v1::CreatedToken {
-        accessor: token.accessor.to_string(),
-        description: token.description.to_string(),
-        policies: token.links.policies.iter().map(|id| policy_name(state, id)).collect(),
-    };
-    let invited = identities.operators().filter(|other| !other.is_revoked && other.name != operator.name);
-    let authority = operator.authority.as_ref().and_then(|name| tables.authorities().get(name));
-    v1::DescribeOperatorResponse {
-        identity: Some(encode_identity(operator)),
-        authority: operator.authority.as_deref().unwrap_or_default().to_owned(),
-        invitations: invitations.map(|row| encode_invitation(state, row)).collect(),
-        tokens: tokens().take(TOKENS_LISTED).map(encode_token).collect(),
-        tokens_total: tokens().count() as u64,
-        invited_operators: invited
-            .filter(|it| is_theirs(&it.inviter))
-            .map(|it| it.name.to_string())
-            .collect(),
-        kept_grants: authority.map(|row| row.content.kept_grants.clone()).unwrap_or_default(),
-        unattributed_tokens: all_tokens().filter(is_unattributed).count() as u64,
-    }
-}
-
 fn decode_role(role: v1::IdentityRole) -> Result<Role, Error> {
     Role::of(role).ok_or_else(|| invalid("the role must be server, host, operator or cluster"))
 }
@@ -317,7 +283,7 @@ fn decode_invitation(
     Ok(invitation)
 }
 
-fn encode_invitation(state: &State, invitation: &Invitation) -> v1::Invitation {
+pub(super) fn encode_invitation(state: &State, invitation: &Invitation) -> v1::Invitation {
     v1::Invitation {
         id: invitation.id.to_string(),
         role: encode_role(invitation.role),
@@ -334,7 +300,7 @@ fn encode_invitation(state: &State, invitation: &Invitation) -> v1::Invitation {
     }
 }
 
-fn encode_identity(identity: &Identity) -> v1::Identity {
+pub(super) fn encode_identity(identity: &Identity) -> v1::Identity {
     v1::Identity {
         role: encode_role(identity.role),
         name: identity.name.to_string(),
@@ -357,7 +323,7 @@ fn encode_role(role: IdentityRole) -> i32 {
 }
 
 /// Name of a policy. One that was deleted is shown by its id.
-fn policy_name(state: &State, id: &str) -> String {
+pub(super) fn policy_name(state: &State, id: &str) -> String {
     policies(state).find(|(known, _)| *known == id).map_or(id, |(_, name)| name).to_owned()
 }
 

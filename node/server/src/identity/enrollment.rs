@@ -86,7 +86,11 @@ impl v1::enrollment_server::Enrollment for Enrollment {
         let Shared { keeper, own, has_cluster, registry } = &*self.0;
         let authority = keeper.as_ref().ok_or_else(unsupported)?.authority();
         let has_cluster = has_cluster.load(Ordering::Relaxed);
+        let roots = |registry: &Arc<dyn Registry>| {
+            authority.roots(!registry.hub().newest().members_with_old_ca().is_empty())
+        };
         Ok(Response::new(v1::DescribeResponse {
+            ca_certificates: registry.get().map(roots).unwrap_or_default(),
             name: own.name.clone(),
             peer_address: own.address.clone(),
             has_cluster,

@@ -38,7 +38,7 @@ pub(super) fn routers(
         metrics: metrics.layer(Count::new(handles.metrics.clone(), |_| "ops")),
         http: handles.traced(http),
         consul: port_service(Either::Left(consul), handles, &requests),
-        grpc: handles.traced(grpc_router(config, handles, host, &requests, identities)),
+        grpc: handles.traced(grpc_router(node, config, handles, host, &requests, identities)),
         etcd: port_service(Either::Right(etcd), handles, &requests),
     }
 }
@@ -101,6 +101,7 @@ fn http_dialect(path: &str) -> &'static str {
 }
 
 fn grpc_router(
+    node: &Node,
     config: &Config,
     handles: &ServerHandles,
     host: Arc<Host>,
@@ -114,6 +115,7 @@ fn grpc_router(
     };
     let services = spine_native::services_with(handles.registry.clone(), settings, identities);
     let services = spine_xds::add_services(services, handles.registry.clone(), handles.metrics.xds());
+    let services = services.clone().add_service(node.relay(services));
     requests
         .limit(services.into_axum_router(), Dialect::Native)
         .layer(Count::new(handles.metrics.clone(), grpc_dialect))

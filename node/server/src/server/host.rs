@@ -166,6 +166,8 @@ impl spine_native::Host for Host {
             host_overload_ms: self.condition.host_overload_ago(&state).map(millis),
             recent_elections: self.metrics.recent_elections() as u64,
             longest_pause_ms: millis(self.metrics.longest_pause()),
+            // They depend on the rights of the caller, so the API adds them.
+            findings: Vec::new(),
             short_sessions,
             short_sessions_total,
             name: status.name.to_string(),

@@ -9,6 +9,7 @@ use std::{
     io,
     path::PathBuf,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -48,6 +49,11 @@ use crate::config::shown_path;
 /// Types of the responses. Kubernetes sends its keys only as the second one.
 const ACCEPTED: &str = "application/json, application/jwk-set+json";
 
+/// Time for the response of an OIDC provider. A person waits for it, and would have to begin again.
+const PROVIDER_TIME_MAX: Duration = Duration::from_secs(15);
+/// Characters of a provider's description of an error that are repeated.
+const DESCRIPTION_CHARS_MAX: usize = 300;
+
 /// Functions of this server for logins.
 pub(super) struct LoginClient {
     world: World,
@@ -65,9 +71,14 @@ impl LoginClient {
         Self { world, kubernetes_token, system: OnceLock::new(), proxies: Matcher::from_env() }
     }
 
-    async fn exchange(&self, request: &LoginRequest, message: Request<Full<Bytes>>) -> Result<Bytes, String> {
-        let answer = timeout(limits::LOGIN_TIME_MAX, self.exchange_without_limit(request, message)).await;
-        answer.unwrap_or_else(|_| Err(format!("no answer within {:?}", limits::LOGIN_TIME_MAX)))
+    async fn exchange(
+        &self,
+        request: &LoginRequest,
+        message: Request<Full<Bytes>>,
+        within: Duration,
+    ) -> Result<Bytes, String> {
+        let answer = timeout(within, self.exchange_without_limit(request, message)).await;
+        answer.unwrap_or_else(|_| Err(format!("no answer within {within:?}")))
     }
 
     async fn exchange_without_limit(
@@ -207,7 +218,14 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
         };
         let reason =
             json["error"].as_str().filter(is_word).map(|word| format!(" ({word})")).unwrap_or_default();
-        return Err(format!("the response has the status {status}{reason}"));
+        // The word is often the same for many causes.
+        let description = json["error_description"]
+            .as_str()
+            .map(|text| format!(": {:?}", text.chars().take(DESCRIPTION_CHARS_MAX).collect::<String>()));
+        return Err(format!(
+            "the response has the status {status}{reason}{}",
+            description.unwrap_or_default()
+        ));
     }
     body.map_err(|error| format!("the response can't be read: {error}"))
 }
@@ -216,7 +234,8 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
 impl LoginHost for LoginClient {
     async fn send(&self, request: LoginRequest) -> Result<Bytes, String> {
         let authorization = request.bearer.as_ref().map(|token| format!("Bearer {token}"));
-        self.exchange(&request, message(&request, "application/json", authorization.as_deref())?).await
+        let message = message(&request, "application/json", authorization.as_deref())?;
+        self.exchange(&request, message, limits::LOGIN_TIME_MAX).await
     }
 
     async fn send_to_provider(
@@ -224,11 +243,8 @@ impl LoginHost for LoginClient {
         request: LoginRequest,
         authorization: Option<String>,
     ) -> Result<Bytes, String> {
-        self.exchange(
-            &request,
-            message(&request, "application/x-www-form-urlencoded", authorization.as_deref())?,
-        )
-        .await
+        let message = message(&request, "application/x-www-form-urlencoded", authorization.as_deref())?;
+        self.exchange(&request, message, PROVIDER_TIME_MAX).await
     }
 
     fn kubernetes_token(&self) -> Result<Option<Arc<str>>, String> {

@@ -61,6 +61,7 @@ impl ServerHandles {
     pub(super) fn metrics_text(&self) -> String {
         let hub = self.registry.hub();
         self.metrics.observe_registry(&*self.registry);
+        self.metrics.observe_findings(&*self.registry, &self.upkeep.read(&self.metrics));
         self.metrics.text(&self.registry.status(), hub.waiting())
     }
 }

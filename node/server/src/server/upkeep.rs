@@ -5,7 +5,10 @@ use std::time::Duration;
 use spine_core::WallTime;
 use spine_registry::overview::{Backups, Certificate, Upkeep};
 
-use crate::{config::Config, telemetry::metrics::Metrics};
+use crate::{
+    config::{Config, Mode},
+    telemetry::metrics::Metrics,
+};
 
 /// Settings that say when a backup or the renewal of a certificate is due.
 #[derive(Clone)]
@@ -15,6 +18,7 @@ pub(super) struct UpkeepSchedule {
     renewed_ports: Vec<&'static str>,
     /// Time from the renewal of that certificate to its expiry.
     renewal_margin: Option<Duration>,
+    is_for_development: bool,
 }
 
 impl UpkeepSchedule {
@@ -29,6 +33,7 @@ impl UpkeepSchedule {
         let own = identity.map(|identity| identity.directory.certificate_file());
         let renewed = files.into_iter().filter(|(_, file)| *file == own.as_ref());
         Self {
+            is_for_development: config.mode == Mode::Dev,
             backup_interval: config.backups.as_ref().map(|backups| backups.every),
             renewed_ports: renewed.map(|(port, _)| port).collect(),
             // Each start writes a certificate with this lifetime.
@@ -45,6 +50,10 @@ impl UpkeepSchedule {
         });
         let progress = metrics.backup_progress();
         let backups = |every| Backups { every, age: progress.age, is_failing: progress.is_failing };
-        Upkeep { certificates: certificates.collect(), backups: self.backup_interval.map(backups) }
+        Upkeep {
+            certificates: certificates.collect(),
+            backups: self.backup_interval.map(backups),
+            is_for_development: self.is_for_development,
+        }
     }
 }

@@ -1,14 +1,21 @@
 //! Joins a cluster by an invitation.
 
-use std::time::Duration;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use spine_core::access::SecretHash;
-use spine_identity::{Error, IdentityDirectory, Invitation, Role, enroll_server, grpc_addresses};
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
+use spine_identity::{
+    Error, IdentityDirectory, Invitation, Role, enroll_server, grpc_addresses, write_private,
+};
 use spine_proto::v1;
 use spine_replica::{World, internal::predecessors_ended};
 
-use super::{Draft, Prepared, Setup, SetupError};
+use super::{Draft, Prepared, Setup, SetupError, has_data};
 use crate::{
     config::{ServerIdentity, invalid},
     identity::discovery::ask_all,
@@ -43,10 +50,14 @@ impl Setup {
         Box::pin(async move {
             let invitation = invitation.map(|invitation| invitation.expect_role(Role::Server)).transpose()?;
             predecessors_ended().await;
-            let mut draft = match invitation.as_ref().filter(|_| replace_data) {
-                Some(invitation) => Box::pin(Draft::replacing(self, invitation, world, say)).await?,
-                None => Draft::open(self, world)?,
+            let replaces = match invitation.as_ref().filter(|_| replace_data) {
+                // So the option may stay in a unit or a script.
+                Some(invitation) => {
+                    !ServerIdentity::read(&self.data_dir()?)?.is_some_and(|it| has_used(&it, invitation))
+                }
+                None => false,
             };
+            let mut draft = if replaces { Draft::anew(self)? } else { Draft::open(self, world)? };
             if !draft.is_new && !Box::pin(draft.needs(invitation.as_ref())).await? {
                 draft.check_move().await?;
                 return draft.save();
@@ -68,13 +79,32 @@ impl Setup {
             stored.governance = Some("open".to_owned());
             let name = draft.config()?.name;
 
-            let response = enroll(&draft.identity.directory, &invitation, name.as_str()).await?;
+            // The data and their identity stay until the cluster has accepted the keys that replace them.
+            let staged = (replaces && has_data(world, draft.data_dir()))
+                .then(|| StagedKeys::in_directory(draft.data_dir()));
+            if replaces && staged.is_none() {
+                // This removes what an interrupted restore has left.
+                draft.replace_data(world, say)?;
+            }
+            let keys = staged.as_ref().map_or(&draft.identity.directory, |it| &it.0);
+            let response = enroll(keys, &invitation, name.as_str()).await;
+            let response = response.inspect_err(|error| {
+                // After any other error the cluster may know the keys, and a repetition needs them.
+                if let (Error::Refused(_) | Error::OtherCluster(_) | Error::PlainText(_), Some(staged)) =
+                    (error, &staged)
+                {
+                    staged.remove();
+                }
+            })?;
             if let Some(given) =
                 draft.given.datacenter.as_ref().filter(|given| **given != response.datacenter)
             {
                 let problem =
                     format!("{given:?}, but the cluster is {:?}; leave the option out", response.datacenter);
                 return Err(invalid("--datacenter", problem).into());
+            }
+            if let Some(staged) = staged {
+                staged.replace_data(&draft, world, say)?;
             }
             draft.identity.store_enrollment(&response)?;
             draft.identity.forget_founding_invitation()?;
@@ -95,28 +125,39 @@ impl Setup {
     }
 }
 
-impl Draft {
-    /// Sets the data aside, unless this machine has got them by this invitation. So the option may stay in a unit or
-    /// a script.
-    async fn replacing(
-        setup: Setup,
-        invitation: &Invitation,
-        world: &World,
-        say: &(dyn Fn(&str) + Sync),
-    ) -> Result<Self, SetupError> {
-        if ServerIdentity::read(&setup.data_dir()?)?.is_some_and(|stored| has_used(&stored, invitation)) {
-            return Self::open(setup, world);
-        }
-        let draft = Self::anew(setup)?;
-        // Nothing is set aside for an invitation that leads nowhere.
-        let answers = ask_all(&invitation.servers, invitation.fingerprint).await;
-        if let Some(Err(error)) = answers.into_values().max_by_key(Result::is_ok) {
-            return Err(error.into());
-        }
-        draft.replace_data(world, say)?;
-        Ok(draft)
+/// Keys with which a server joins in the place of its present identity.
+struct StagedKeys(IdentityDirectory);
+
+impl StagedKeys {
+    /// They lie within that identity, where no server looks for data.
+    fn in_directory(data_dir: &Path) -> Self {
+        Self(IdentityDirectory::new(IdentityDirectory::within(data_dir).path().join("joining")))
     }
 
+    /// Removes the keys, and the folder of the identity if it was made for them.
+    fn remove(&self) {
+        // Only their owner can read keys that are left.
+        let _ = fs::remove_dir_all(self.0.path()).map(|()| self.0.path().parent().map(fs::remove_dir));
+    }
+
+    /// Sets the data aside, and makes these keys those of the draft.
+    fn replace_data(&self, draft: &Draft, world: &World, say: &dyn Fn(&str)) -> Result<(), SetupError> {
+        let own = &draft.identity.directory;
+        let read = |from: PathBuf| {
+            spine_file::read(&from, SMALL_FILE_BYTES_MAX)
+                .map_err(|error| invalid("--data-dir", format!("can't read {}: {error}", from.display())))
+        };
+        let keys =
+            [(own.key_file(), read(self.0.key_file())?), (own.token_file(), read(self.0.token_file())?)];
+        // The invitation is used, so these keys stay on the disk until their copies are there.
+        let folder = draft.replace_data(world, say)?;
+        keys.iter().try_for_each(|(file, content)| write_private(file, content))?;
+        Self::in_directory(folder.as_deref().unwrap_or(draft.data_dir())).remove();
+        Ok(())
+    }
+}
+
+impl Draft {
     /// True if a server that has an identity must use the invitation all the same.
     ///
     /// # Errors

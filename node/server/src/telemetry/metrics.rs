@@ -8,6 +8,7 @@ mod backups;
 mod clients;
 mod elections;
 mod etcd;
+mod findings;
 mod labelled;
 mod links;
 mod memory;
@@ -123,6 +124,7 @@ pub struct Metrics {
     budget: memory::MemoryMetrics,
     busiest: clients::ClientMetrics,
     links: links::LinkMetrics,
+    findings: findings::FindingMetrics,
     memory: Position,
     cpu: Counter<f64, AtomicU64>,
     open_fds: Position,
@@ -192,6 +194,7 @@ impl Metrics {
             budget: memory::MemoryMetrics::default(),
             busiest: clients::ClientMetrics::default(),
             links: links::LinkMetrics::default(),
+            findings: findings::FindingMetrics::default(),
             memory: Gauge::default(),
             cpu: Counter::default(),
             open_fds: Gauge::default(),
@@ -223,6 +226,7 @@ impl Metrics {
         self.budget.register(&mut all);
         self.busiest.register(&mut all);
         self.links.register(&mut all);
+        self.findings.register(&mut all);
         all.add("spine_held_instances", &self.held);
         all.add("spine_credentials_expiring", &self.credentials_expiring);
         all.add("spine_log_flush_duration_seconds", &self.flush);
@@ -289,6 +293,15 @@ impl Metrics {
         self.budget.observe(registry);
         self.links.observe(registry);
         self.busiest.observe(registry.hub().workload());
+    }
+
+    /// Copies the findings of the overview.
+    pub(crate) fn observe_findings(
+        &self,
+        registry: &dyn spine_registry::Registry,
+        upkeep: &spine_registry::overview::Upkeep,
+    ) {
+        self.findings.observe(registry, upkeep);
     }
 
     /// Returns all metrics as text, with the current values of `status` and `waiters`.
@@ -535,7 +548,9 @@ pub(crate) mod tests {
         );
         metrics.flushed(Duration::from_millis(1), 3, 300);
         metrics.forbidden(Reason::NoRule, false);
-        metrics.observe_registry(&spine_registry::local::Local::new(status().name));
+        let registry = spine_registry::local::Local::new(status().name);
+        metrics.observe_registry(&registry);
+        metrics.observe_findings(&registry, &spine_registry::overview::Upkeep::default());
         let text = metrics.text(&status(), 5);
         let shown: BTreeSet<_> = text
             .lines()

@@ -115,6 +115,16 @@ impl ServerProcess {
         (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
     }
 
+    /// Address of its native API.
+    pub fn grpc(&self) -> String {
+        self.server.settings.grpc.to_string()
+    }
+
+    /// Lets the process hang.
+    pub fn suspend(&self) {
+        self.server.process.signal(spine_testbed::process::Signal::STOP).unwrap();
+    }
+
     /// Runs a client command. Returns whether it succeeded, and what it printed.
     pub fn spine(&self, directory: &Path, token: &str, line: &str, input: &str) -> (bool, String) {
         // Issuing a grant asks no server.

@@ -75,9 +75,9 @@ async fn no_large_message_is_decoded_for_a_sender_who_may_do_nothing() {
         let response = routes.clone().oneshot(request.unwrap()).await.unwrap();
         Status::from_header_map(response.headers()).unwrap().code()
     };
-    // `Proxies` belongs to the xDS server. The server adds the next three, which take no large message at all.
+    // `Proxies` belongs to the xDS server. The server adds the next four, which take no large message at all.
     // The feed has its credentials in its messages, so it reads them within a bound of its own.
-    let elsewhere = ["Proxies/", "Enrollment/", "Identities/", "Links/", "Feed/"];
+    let elsewhere = ["Proxies/", "Enrollment/", "Identities/", "Links/", "Relay/", "Feed/"];
     for call in calls().iter().filter(|call| !elsewhere.iter().any(|service| call.starts_with(service))) {
         for token in POWERLESS {
             let code = code(call, token).await;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use spine_core::{Status, WallTime, span};
-use spine_registry::overview::Certificate;
+use spine_registry::overview::{Certificate, MESH_ROOT_WARN};
 
 use super::{ClusterFacts, Diagnosis, Finding, not_answered, or_ok};
 
@@ -54,9 +54,10 @@ pub(super) fn expiry(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Warns in the last year of the mesh's root, which nothing rotates. There is no finding before that.
 pub(super) fn mesh_root(facts: &ClusterFacts) -> Vec<Finding> {
-    const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
     let now = facts.reached().map(|(_, diagnosis)| diagnosis.answer.wall_ms).max().unwrap_or_default();
-    let ending = facts.mesh_root_expires_ms.filter(|expires| expires.saturating_sub(now) < YEAR_MS);
+    let ending = facts
+        .mesh_root_expires_ms
+        .filter(|expires| Duration::from_millis(expires.saturating_sub(now)) < MESH_ROOT_WARN);
     Vec::from_iter(ending.map(|expires| {
         let problem = format!("the root of the mesh's CA is valid until {}", WallTime(expires));
         Finding::warn("mesh CA", "", problem, "run: spine ca rotate")

@@ -73,7 +73,9 @@ fn port_problem(server: &ServerFacts, port: &AdvertisedAddress) -> Option<Findin
             "give all servers the same --grpc-tls, and certificates for their advertised addresses from a CA in --ca-file",
         ),
         Cause::BehindAgent => (
-            format!("{address} wasn't asked, because it needs TLS: {obstacle}"),
+            format!(
+                "{address} wasn't asked, because it needs TLS and no server passes questions on: {obstacle}"
+            ),
             "use a context, or give a server's --addr and --ca-file",
         ),
         Cause::OtherServer => (

@@ -115,14 +115,47 @@ pub(super) fn mass_failure(facts: &ClusterFacts) -> Vec<Finding> {
     }
 }
 
-/// Warns of each service that its config entries or a maintenance keep from its callers.
+/// Warns of each service whose callers reach no instance.
 pub(super) fn outages(facts: &ClusterFacts) -> Vec<Finding> {
     const CHECK: &str = "callers";
-    match &facts.outages {
-        Ok(outages) => {
-            let measured = |it: &v1::FailingSubject| format!("{} is down: {}", it.service, it.output);
-            outages.iter().map(|it| Finding::warn(CHECK, "", measured(it), it.remedy.as_str())).collect()
+    let overview = match &facts.outages {
+        Ok(overview) => overview,
+        Err(obstacle) => return super::not_answered(CHECK, obstacle),
+    };
+    let finding = |it: &v1::FailingSubject| match (&it.service, &it.remedy) {
+        (service, remedy) if !remedy.is_empty() => {
+            Some(Finding::warn(CHECK, "", format!("{service} is down: {}", it.output), remedy.as_str()))
         }
-        Err(obstacle) => super::not_answered(CHECK, obstacle),
+        (service, _) if !service.is_empty() && it.state == "down" => Some(Finding::warn(
+            CHECK,
+            "",
+            format!("{service} is down: its checks fail"),
+            format!("spine service list {service}"),
+        )),
+        _ => None,
+    };
+    let mut findings: Vec<_> = overview.failures.iter().filter_map(finding).collect();
+    // The worst come first, so more can be down only if the last one is.
+    if overview.more_failures > 0 && overview.failures.last().and_then(finding).is_some() {
+        let text = format!("{} more services and nodes fail, or are in maintenance", overview.more_failures);
+        findings.push(Finding::warn(CHECK, "", text, "spine service list"));
     }
+    findings
+}
+
+/// Shows what the servers' overviews call unfinished. None of it makes the command fail.
+pub(super) fn unfinished(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECKS: [&str; 4] = ["dry run", "rollout", "heartbeats", "login"];
+    // All servers know the state, and each knows other heartbeats.
+    let all = facts.reached().flat_map(|(_, reached)| &reached.answer.findings);
+    let distinct: BTreeMap<_, _> = all.map(|it| ((&it.subject, &it.text), it)).collect();
+    let findings = distinct.into_values().map(|it| {
+        let check = CHECKS.into_iter().find(|check| *check == it.subject).unwrap_or("overview");
+        match it.status() {
+            v1::Status::Unspecified => Finding::unknown(check, "", &it.text, &it.remedy),
+            v1::Status::Passing => Finding::ok(check, &it.text),
+            v1::Status::Warning | v1::Status::Critical => Finding::warn(check, "", &it.text, &it.remedy),
+        }
+    });
+    findings.collect()
 }

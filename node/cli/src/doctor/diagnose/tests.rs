@@ -377,7 +377,7 @@ fn of(count: u64) -> ClusterFacts {
         voters: None,
         mirror: Ok(None),
         links: Ok(Vec::new()),
-        outages: Ok(Vec::new()),
+        outages: Ok(v1::GetOverviewResponse::default()),
         syncs: Ok(Vec::new()),
         governance: Ok(v1::GovernanceStatusResponse {
             mode: v1::GovernanceMode::Writes.into(),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Governance, GovernanceRow};
 use crate::{
-    access::{Authority, CredentialId, Reason, RequestAuthor},
+    access::{Authority, CredentialId, Reason, RequestAuthor, Token},
     id::Index,
     identity::Identity,
     limits,
@@ -21,7 +21,8 @@ pub struct Creator {
     /// Name of the credential's holder at that time, for people.
     pub name: Arc<str>,
     /// Operator from whom the credential stems: it is the operator's token, a grant that the operator has
-    /// signed, or a token that was made with one of these, however indirectly.
+    /// signed, or a token that was made with one of these, however indirectly. Since level 10 it may also be
+    /// `METHOD/SUBJECT` of a person who has logged in with a browser.
     pub operator: Option<Arc<str>>,
 }
 
@@ -45,6 +46,21 @@ impl Governance {
             name: name[..name.floor_char_boundary(limits::NAME_BYTES_MAX)].into(),
             operator: operator.or_else(inherited),
         })
+    }
+
+    /// Person behind an author who is no operator: by a login with a browser, or as the creator of a grant's authority.
+    pub(crate) fn person_behind(&self, author: &RequestAuthor) -> Option<Arc<str>> {
+        if let Some(authority) = &author.authority {
+            return self.authorities.get(authority)?.content.creator.as_ref()?.operator.clone();
+        }
+        let CredentialId::Token(accessor) = author.credentials.first()? else { return None };
+        self.person_id(&self.tokens.get(accessor)?.content)
+    }
+
+    /// `METHOD/SUBJECT` of a person's login with a browser. Unlike the person's name, it is never reassigned.
+    pub fn person_id(&self, token: &Token) -> Option<Arc<str>> {
+        let origin = token.origin.as_ref().filter(|_| self.person_of(token).is_some())?;
+        Some(format!("{}/{}", origin.method, origin.subject).into())
     }
 
     /// Name of an author for people, also of an operator who has left. `None` without a credential.

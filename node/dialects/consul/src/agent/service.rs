@@ -55,9 +55,14 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     }
     let cx = call.context(Consistency::Linearizable);
     // A heartbeat changes nothing for callers, and must not cost a read of the whole service.
-    let is_repeat = present.is_some_and(|row| row.instance.service == service.service);
-    let changed = (!is_repeat).then(|| service.service.name.clone());
+    let repeated = present.filter(|row| row.instance.service == service.service);
+    let changed = repeated.is_none().then(|| service.service.name.clone());
+    let lacks_lease = call.settings().default_service_ttl.is_none() && !call.params.has(NO_HEARTBEATS);
     let registered = agent.register(call.registry(), &cx, service, sidecar).await?;
+    if let Some(row) = repeated.filter(|_| lacks_lease) {
+        let registry = call.registry();
+        registry.repeats().record(row.instance.key(), &row.checks, registry.access().wall());
+    }
     let reply = reply.with_all(call.outage_warning(changed.as_ref()));
     Ok(match registered {
         Registered::Whole => reply,

@@ -10,6 +10,7 @@ mod bounds;
 mod calls;
 mod catalog;
 mod cut_off;
+mod effects;
 mod events;
 mod feed;
 mod filters;

@@ -1,8 +1,10 @@
 //! Tests of the overview, and of the history of a service.
 
+use std::sync::Arc;
+
 use spine_core::{
-    Command, ConfigEntry, ConfigKind, Dialect, GovernanceChange, GovernanceUpdate, Guard, NewestAuditRecords,
-    NewestEvents, RULES_KNOWN, ServiceSummaries, Ttl,
+    Check, Command, ConfigEntry, ConfigKind, Dialect, GovernanceChange, GovernanceUpdate, Guard, InstanceId,
+    InstanceKey, NewestAuditRecords, NewestEvents, RULES_KNOWN, ServiceSummaries, Ttl, WallTime,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
     stored::{ChainPart, ConfigChange, ConfigUpdate, ServiceSplit, ServiceSubset},
 };
@@ -10,7 +12,7 @@ use spine_proto::v1::{self, deregister_request::Target, overview_client::Overvie
 use spine_registry::{
     Context, Read, Registry, View,
     access::hash_secret,
-    history,
+    history, limits,
     overview::{self, Backups, Certificate, Upkeep},
     registry::{Credential, ServerReport, ServersReport},
     shares,
@@ -19,11 +21,11 @@ use tonic::{Code, Request, Status};
 
 use super::served::{TestServer, photo, put, ttl_check};
 
-async fn apply(served: &TestServer, command: Command) {
+pub(super) async fn apply(served: &TestServer, command: Command) {
     served.registry.local.propose(&Context::new(Dialect::Internal), command).await.unwrap().result.unwrap();
 }
 
-async fn govern(served: &TestServer, change: GovernanceChange) {
+pub(super) async fn govern(served: &TestServer, change: GovernanceChange) {
     apply(served, Command::Governance(Box::new(GovernanceUpdate::always(change)))).await;
 }
 
@@ -33,14 +35,14 @@ fn view(served: &TestServer) -> View {
     served.registry.local.newest_view(&cx)
 }
 
-fn with_token<T>(message: T, token: &str) -> Request<T> {
+pub(super) fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("authorization", token.parse().unwrap());
     request
 }
 
 /// Server in a mode, with the tokens `admin`, described as "deploy-bot", and `reader`, for `photo` and nodes.
-async fn governed(mode: Mode) -> TestServer {
+pub(super) async fn governed(mode: Mode) -> TestServer {
     let served = TestServer::start().await;
     apply(&served, Command::RulesRaise(RULES_KNOWN)).await;
     let rule = |access, resource, prefix: &'static str| Rule {
@@ -331,15 +333,15 @@ async fn the_reserve_of_a_cluster_counts_healthy_voters() {
 /// Certificate that expires in some days, and is renewed some days before.
 fn expires_in(days: u64, margin_days: Option<u64>) -> Certificate {
     let renewal_margin = margin_days.map(|days| std::time::Duration::from_hours(24 * days));
-    Certificate { expires: spine_core::WallTime(days * 86_400_000), renewal_margin }
+    Certificate { expires: WallTime(days * 86_400_000), renewal_margin }
 }
 
 #[tokio::test]
 async fn a_short_lived_certificate_is_fine_until_its_renewal_is_overdue() {
     let served = TestServer::start().await;
     let finding = |days| {
-        let upkeep = Upkeep { certificates: vec![("peer", expires_in(days, Some(6)))], backups: None };
-        let found = overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep), 0).unwrap();
+        let upkeep = Upkeep { certificates: vec![("peer", expires_in(days, Some(6)))], ..Upkeep::default() };
+        let found = overview::of(&view(&served), &*served.registry, None, Some(&upkeep), 0).unwrap();
         format!("{}: {}", found.upkeep[1].status.unwrap().as_str(), found.upkeep[1].text)
     };
     assert_eq!(
@@ -359,9 +361,9 @@ async fn late_backups_and_certificates_near_their_end_are_warnings() {
     let upkeep = Upkeep {
         certificates: vec![("grpc", expires_in(3, None)), ("peer", expires_in(2, Some(3)))],
         backups: Some(Backups { every: hours(2), age: Some(hours(5)), is_failing: false }),
+        is_for_development: false,
     };
-    let found =
-        overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep), 0).unwrap().upkeep;
+    let found = overview::of(&view(&served), &*served.registry, None, Some(&upkeep), 0).unwrap().upkeep;
     assert_eq!(found[1].text, "this server's grpc certificate expires in 3 days");
     assert_eq!(found[2].text, "the newest is 5 h old, but one is due every 2 h");
     assert!(found[1..].iter().all(|finding| finding.status == Some(spine_core::Status::Warning)));
@@ -403,4 +405,26 @@ async fn the_busiest_clients_are_named_only_to_those_who_may_read_the_audit_trai
         );
         assert_eq!(busiest("reader").await, "unknown without the right to read governance");
     }
+}
+
+#[tokio::test]
+async fn heartbeats_that_would_never_expire_are_named_up_to_a_limit() {
+    let served = TestServer::start().await;
+    served.catalog().register(photo("photo-1", "v1", 1)).await.unwrap();
+    let key =
+        |id: &str| InstanceKey { node: served.registry.status().name, id: InstanceId::parse(id).unwrap() };
+    let beat = |id: &str, seconds: u64| {
+        served.registry.repeats().record(key(id), &[] as &[Arc<Check>], WallTime(seconds * 1_000));
+    };
+    let is_named =
+        || overview::unfinished(&view(&served), &*served.registry).iter().any(|it| it.text.contains("photo"));
+    // A tool for configuration repeats it every few minutes.
+    for seconds in [0, 300, 600, 610] {
+        beat("photo-1", seconds);
+    }
+    assert!(!is_named());
+    beat("photo-1", 620);
+    assert!(is_named());
+    (0..limits::UNEXPIRING_INSTANCES_MAX).for_each(|number| beat(&format!("z{number}"), 620));
+    assert!(!is_named());
 }

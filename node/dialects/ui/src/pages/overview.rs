@@ -30,8 +30,7 @@ const CHANGES_SHOWN: usize = 6;
 pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
     let mut page = Page::new("Overview");
     let upkeep = visit.site.host.as_ref().and_then(|host| host.upkeep());
-    let mut overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref(), CHANGES_SHOWN)?;
-    overview.upkeep.extend(overview::full_state(&visit.view, &*visit.site.registry));
+    let overview = overview::of(&visit.view, &*visit.site.registry, report, upkeep.as_ref(), CHANGES_SHOWN)?;
     let summaries = &overview.summaries.services;
     // Without a credential such a page is replaced by the login form.
     if overview.is_restricted && summaries.is_empty() && visit.view.context().credential.is_none() {
@@ -148,8 +147,8 @@ fn restart(finding: &Finding) -> Figure {
 
 fn state_of(finding: &Finding) -> Line {
     match finding.status {
-        Some(status) => Piece::Health(status, finding.text.clone()).into(),
-        None => quiet(&finding.text).into(),
+        Some(status) => Piece::Health(status, finding.sentence()).into(),
+        None => quiet(finding.sentence()).into(),
     }
 }
 

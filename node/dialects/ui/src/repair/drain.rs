@@ -164,7 +164,7 @@ impl Subject {
             .then_some(check)
     }
 
-    /// Says how many healthy instances a service keeps, and warns if it or one of its shares keeps none.
+    /// Says how many healthy instances a service keeps, and warns if one of its shares keeps none, or it may.
     fn effect_on(
         &self,
         visit: &Visit,
@@ -182,9 +182,9 @@ impl Subject {
         healthy.retain(|it| it.status() != Status::Critical && !it.endpoint.held);
         let kept = healthy.iter().filter(|it| it.stays(&stays)).count();
         let visible = if own.is_restricted { " that you may read" } else { "" };
-        if kept == 0 && (!healthy.is_empty() || own.is_restricted) {
+        if kept == 0 && own.is_restricted {
             warnings.push(format!("{name} will have no healthy instance{visible}."));
-        } else if kept < healthy.len()
+        } else if (1..healthy.len()).contains(&kept)
             && let Some(summary) = ServiceSummary::of(&own.value)
             && let Some(shares) = shares::of(&visit.view, &visit.status.datacenter, &summary)
         {

@@ -114,9 +114,8 @@ fn warnings(
             let Some(name) = call.service.filter(|name| is_meant(name) && call.decision != after) else {
                 continue;
             };
-            if after == Decision::Denied && call.is_configured {
-                warnings.push(format!("The proxies of {name} have this upstream. Its calls will fail."));
-            } else if is_for_all {
+            // The effects of every write name the calls of proxies that are denied.
+            if is_for_all && !(after == Decision::Denied && call.is_configured) {
                 warnings.push(format!("The calls of {name} will be {}, too.", after.as_str()));
             }
         }

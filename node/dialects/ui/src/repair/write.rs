@@ -1,7 +1,8 @@
 //! Writes of repairs. They take the same way as those of any client, with the visitor's credential.
 
 use spine_core::{
-    CatalogUnmet, Command, ConfigUpdate, Guard, Index, Outcome, Rejection, StoredDone, stored::ConfigChange,
+    CatalogUnmet, Command, ConfigUpdate, GovernanceChange, GovernanceUpdate, Guard, Index, Outcome,
+    Rejection, StoredDone, stored::ConfigChange,
 };
 use spine_model::config_entry;
 use spine_registry::{
@@ -21,6 +22,21 @@ pub(super) enum Write {
 }
 
 impl Write {
+    /// Command with the same effect, for the preview. `None` if the write will be refused.
+    pub(super) fn command(&self) -> Option<Command> {
+        Some(match self {
+            Self::Command(command) => command.clone(),
+            Self::ConfigEntry(json, guard) => {
+                let change = ConfigChange::Set(config_entry::decode(json.as_bytes()).ok()?);
+                Command::ConfigEntry(ConfigUpdate { change, guard: *guard }.into())
+            }
+            Self::TokenRemoval(accessor, _) => {
+                let change = GovernanceChange::RemoveToken(accessor.as_str().into());
+                Command::Governance(GovernanceUpdate::always(change).into())
+            }
+        })
+    }
+
     /// Returns false if the row has changed, so that nothing was written.
     pub(super) async fn run(&self, visit: &Visit) -> Result<bool, Error> {
         let (registry, cx) = (&*visit.site.registry, visit.context());

@@ -127,7 +127,7 @@ async fn a_change_of_one_caller_says_who_is_affected_and_keeps_the_others() {
     says(&for_all, "The calls of batch will be allowed");
     says(&site.page(&format!("{path}?caller=wbe&action=allow"), None).await, "No instance of wbe");
     let shown = site.page(&format!("{path}?caller=web&action=deny"), None).await;
-    says(&shown, "The proxies of web have this upstream");
+    says(&shown, "the proxies of web have the upstream api, and their calls will be denied");
     assert_eq!(site.confirm(path, &shown, "caller=web&action=deny").await.0, StatusCode::SEE_OTHER);
     let stored = site.entry("service-intentions/api").await;
     assert_eq!((stored.matches("deny").count(), stored.contains("allow")), (2, false), "{stored}");

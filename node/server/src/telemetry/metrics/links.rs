@@ -13,11 +13,18 @@ use spine_registry::{Registry, internal::link::LinkHealth};
 
 use super::{RegisteredMetrics, registration::ReadMetric};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct LinkMetrics {
-    age: GaugeByLink,
-    readable: GaugeByLink,
-    instances: GaugeByLink,
+    age: GaugeByName,
+    readable: GaugeByName,
+    instances: GaugeByName,
+}
+
+impl Default for LinkMetrics {
+    fn default() -> Self {
+        let gauge = || GaugeByName::new("link");
+        Self { age: gauge(), readable: gauge(), instances: gauge() }
+    }
 }
 
 impl LinkMetrics {
@@ -30,8 +37,8 @@ impl LinkMetrics {
     #[expect(clippy::cast_precision_loss, reason = "Prometheus has no other numbers")]
     pub(super) fn observe(&self, registry: &dyn Registry) {
         let (state, now) = (registry.hub().newest(), registry.access().wall());
-        let set = |gauge: &GaugeByLink, value: &dyn Fn(&Link) -> f64| {
-            *gauge.0.lock() = state.links().all().map(|link| (link.name.to_string(), value(link))).collect();
+        let set = |gauge: &GaugeByName, value: &dyn Fn(&Link) -> f64| {
+            gauge.set(state.links().all().map(|link| (link.name.to_string(), value(link))).collect());
         };
         set(&self.age, &|link| {
             LinkHealth::of(link, &registry.status(), now)
@@ -43,14 +50,27 @@ impl LinkMetrics {
     }
 }
 
-/// Values by the name of a link. All are replaced at once, so a removed link leaves no series behind.
-#[derive(Clone, Debug, Default)]
-struct GaugeByLink(Arc<Mutex<Vec<(String, f64)>>>);
+/// Values by one label. All are replaced at once, so a removed link leaves no series behind.
+#[derive(Clone, Debug)]
+pub(super) struct GaugeByName {
+    label: &'static str,
+    values: Arc<Mutex<Vec<(String, f64)>>>,
+}
 
-impl EncodeMetric for GaugeByLink {
+impl GaugeByName {
+    pub(super) fn new(label: &'static str) -> Self {
+        Self { label, values: Arc::default() }
+    }
+
+    pub(super) fn set(&self, values: Vec<(String, f64)>) {
+        *self.values.lock() = values;
+    }
+}
+
+impl EncodeMetric for GaugeByName {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.lock().iter().try_for_each(|(link, value)| {
-            encoder.encode_family(&[("link", link.as_str())])?.encode_gauge(value)
+        self.values.lock().iter().try_for_each(|(name, value)| {
+            encoder.encode_family(&[(self.label, name.as_str())])?.encode_gauge(value)
         })
     }
 
@@ -59,11 +79,11 @@ impl EncodeMetric for GaugeByLink {
     }
 
     fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+        self.values.lock().is_empty()
     }
 }
 
 /// Consul's JSON has only labels that are known when the server is built.
-impl ReadMetric for GaugeByLink {
+impl ReadMetric for GaugeByName {
     fn read(&self, _: &mut dyn FnMut(BTreeMap<&'static str, &'static str>, MetricValue)) {}
 }

@@ -68,6 +68,10 @@ pub const SERIES: &[Row] = &[
     ),
     row("spine_link_readable", "1 while a link has a copy that is read, by link"),
     row("spine_link_instances", "Instances in the copy of a linked cluster, by link"),
+    row(
+        "spine_findings",
+        "Worst finding of spine overview, by subject, such as services, backups or rollout; 0: passing, 1: warning, 2: critical, NaN: unknown; up to 5 s old",
+    ),
     row("spine_log_flush_duration_seconds", "Duration of a flush of the log to the disk"),
     row("spine_log_flushed_entries_total", "Log entries written by these flushes"),
     row("spine_log_flushed_bytes_total", "Bytes written by these flushes"),

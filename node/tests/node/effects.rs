@@ -1,0 +1,148 @@
+//! Commands that remove or narrow something show their effect first, and every view names what was left unfinished.
+
+use std::{collections::BTreeSet, fs};
+
+use clap::{Command, Subcommand};
+use spine_node::cli::ClientCommand;
+
+use crate::support::user::User;
+
+/// Commands that can end something in use. Each says so first, asks a person, and takes `--yes`.
+const SHOW_THEIR_EFFECT: &str = "apply, auth-method delete, auth-method write, authority revoke, binding-rule \
+    delete, binding-rule write, ca retire, config delete, config write, governance mode, grant revoke, identity \
+    revoke, intention delete, intention write, kv restore, link export, link remove, maint write, policy delete, \
+    policy write, role delete, role write, rotate, service deregister, split, sync remove, token delete, token \
+    write";
+/// Commands that take `--yes`, but end only what they name. `kv delete` asks only before it deletes every key.
+const NEED_NO_PREVIEW: &str = "kv delete, query delete, query write";
+/// Commands that end or replace only what they name, or that have a safeguard of their own.
+const END_WHAT_THEY_NAME: &str = "audit keep, ca rotate, ca set, context remove, governance refuse-grants-before, \
+    governance replace-root, health limit, health release, invite revoke, kv compact, kv import, kv put, lease \
+    revoke, leave, logout, members remove, mirror confirm, mirror cutover, mirror end, recover, rollout, seal \
+    rotate, secret delete, service heartbeat, service register, service update, tls rotate, upgrade finalize";
+/// Commands that only read, add or renew, or that only write new files.
+const TAKE_NOTHING_AWAY: &str = "app, audit, audit verify, auth-method list, auth-method show, authority add, \
+    authority list, binding-rule list, binding-rule show, ca roots, ca status, can, completion, config list, config \
+    read, connect envoy, connect grpc, connect status, context add, context env, context list, context refresh, \
+    context show, context use, debug, doctor, gateway, governance, governance init, grant explain, grant inspect, \
+    grant issue, grant list, grant narrow, health, identity list, intention check, intention list, intention show, \
+    invite cluster, invite host, invite list, invite operator, invite server, kv export, kv get, kv history, kv \
+    list, lease get, lease grant, lease list, lease renew, link add, link list, lock, login, maint delete, maint \
+    list, maint show, manual, members, members transfer, mirror compare, mirror consul, mirror etcd, mirror import, \
+    mirror status, nodes, overview, policy list, policy show, query list, query show, role list, role show, seal \
+    status, secret get, secret list, secret put, secret rotate, service history, service list, service resolve, \
+    snapshot export, snapshot inspect, snapshot restore, snapshot save, sync kubernetes, sync status, tls init, tls \
+    status, token list, token show, upgrade status, validate, version, watch, whoami";
+
+fn commands(command: &Command, path: &str, all: &mut Vec<(String, bool)>) {
+    if !command.is_subcommand_required_set() {
+        all.push((path.trim().to_owned(), command.get_arguments().any(|it| it.get_long() == Some("yes"))));
+    }
+    for below in command.get_subcommands() {
+        commands(below, &format!("{path} {}", below.get_name()), all);
+    }
+}
+
+#[test]
+fn each_command_declares_whether_it_can_end_something_in_use() {
+    let mut all = Vec::new();
+    commands(
+        &ClientCommand::augment_subcommands(Command::new("spine")).subcommand_required(true),
+        "",
+        &mut all,
+    );
+    let names = |asks| all.iter().filter(|it| it.1 == asks).map(|it| it.0.as_str()).collect::<BTreeSet<_>>();
+    let declared =
+        |lists: &[&'static str]| lists.iter().flat_map(|list| list.split(", ")).collect::<BTreeSet<_>>();
+    assert_eq!(names(true), declared(&[SHOW_THEIR_EFFECT, NEED_NO_PREVIEW]));
+    assert_eq!(names(false), declared(&[END_WHAT_THEY_NAME, TAKE_NOTHING_AWAY]));
+}
+
+#[track_caller]
+fn warns(user: &User, line: &str, text: &str) {
+    let said = user.succeeds(line);
+    assert!(said.err.contains(text), "{line}: {said:?}");
+}
+
+#[track_caller]
+fn is_silent(user: &User, line: &str) {
+    let said = user.succeeds(line);
+    assert!(!said.err.contains("warning"), "{line}: {said:?}");
+}
+
+#[test]
+fn a_command_says_whom_it_hits_and_is_silent_otherwise() {
+    let user = User::new();
+    let _server = user.founds();
+    for id in ["api-1", "api-2", "api-3"] {
+        user.succeeds(&format!("service register api --id {id} --port 80"));
+    }
+    is_silent(&user, "service deregister api-3");
+    is_silent(&user, "maint write api-1");
+    warns(&user, "maint write api-2", "warning: api will have no healthy instance");
+    user.succeeds("maint delete api-1");
+    warns(&user, "maint write --node n1", "warning: api will have no healthy instance");
+    user.succeeds("maint delete --node n1");
+    user.succeeds("service register db --id db-1 --port 82 --ttl 1h");
+    user.succeeds("service heartbeat db-1 --status critical");
+    assert!(user.succeeds("doctor").out.contains("db is down: its checks fail"));
+    warns(&user, "service deregister api-1", "warning: api will have no healthy instance");
+
+    user.succeeds("service register web --port 81");
+    user.succeeds("connect envoy --sidecar-for web --upstream api=9001 --bootstrap");
+    is_silent(&user, "intention write web api --allow");
+    is_silent(&user, "intention write batch api --deny");
+    let denied = "warning: the proxies of web have the upstream api, and their calls will be denied";
+    warns(&user, "intention write web api --deny", denied);
+    is_silent(&user, "intention write web api --allow");
+    warns(&user, "intention delete web api", denied);
+
+    user.succeeds("app web --out web.token");
+    fs::write(
+        user.file("policy.hcl"),
+        "policy \"app-web\" {\n  rules = \"key \\\"a\\\" { policy = \\\"read\\\" }\"\n}\n",
+    )
+    .unwrap();
+    user.fails("apply -f policy.hcl --diff", 8, "(\"application web\") loses rights, such as: ");
+    user.succeeds("kv put web/colour red --token-file web.token");
+    warns(&user, "policy delete app-web", "(\"application web\") loses rights, such as: ");
+    let made = user.succeeds("app shop --out shop.token").out;
+    warns(&user, &format!("token delete {}", made.split(' ').nth(1).unwrap()), "(\"application shop\") ends");
+}
+
+#[test]
+fn mistakes_in_logins_are_named_when_they_are_written() {
+    let user = User::new();
+    let server = user.founds();
+    let provider = format!("--oidc-discovery-url http://{}:1/.well-known/openid-configuration", server.host);
+    let method = format!("auth-method write corp --type oidc --client-id spine {provider}");
+    warns(&user, &format!("{method} --list-claim groups"), "leave /.well-known/openid-configuration out");
+    assert!(server.process.output().contains("the OIDC provider"));
+
+    let write = |selector: &str| {
+        let rule = serde_json::json!({"AuthMethod": "corp", "BindType": "role", "BindName": "ops", "Selector": selector});
+        fs::write(user.file("rule.json"), rule.to_string()).unwrap();
+        user.run("binding-rule write --json rule.json")
+    };
+    for (selector, code, text) in [
+        ("ops in list.groups", 0, "there is no role ops"),
+        ("ops in list.group", 0, "maps no claim to list.group"),
+        ("ops not in list.group", 4, "it selects everybody"),
+        ("ops in list.groups or not (value.team == a)", 4, "it selects everybody"),
+        ("ops in list.groups and value.team != a", 0, "maps no claim to value.team"),
+        ("guests not in list.groups", 0, "there is no role ops"),
+    ] {
+        let said = write(selector);
+        assert!(said.code == code && said.err.contains(text), "{selector}: {said:?}");
+    }
+
+    // Without its claim, the last rule admits everybody.
+    user.succeeds(&method);
+    for view in ["doctor", "overview"] {
+        let shown = user.succeeds(view).out.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(
+            shown.contains("it selects everybody, because the auth method maps no claim to list.groups"),
+            "{shown}"
+        );
+    }
+}
