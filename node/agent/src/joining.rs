@@ -68,8 +68,8 @@ async fn enroll(
     invitation: &Invitation,
     name: &str,
 ) -> Result<Enrolled, Error> {
-    let fingerprint = invitation.fingerprint.to_string();
-    spine_identity::write_private(&directory.path().join(FIRST_CA), fingerprint.as_bytes())?;
+    let first_ca = directory.path().join(FIRST_CA);
+    spine_identity::write_private(&first_ca, invitation.fingerprint.to_string().as_bytes())?;
     let mut waiting = Waiting::default();
     loop {
         match spine_identity::enroll(directory, invitation, name).await {
@@ -77,8 +77,14 @@ async fn enroll(
                 waiting.because("the agent waits for a server that takes its invitation", error.to_string());
                 sleep(RETRY_DELAY).await;
             }
-            outcome => {
-                return outcome.inspect(|_| tracing::info!(node = name, "this host has joined the cluster"));
+            Err(error) => {
+                // The next invitation replaces a file that stays.
+                let _ = std::fs::remove_file(first_ca);
+                return Err(error);
+            }
+            Ok(enrolled) => {
+                tracing::info!(node = name, "this host has joined the cluster");
+                return Ok(enrolled);
             }
         }
     }

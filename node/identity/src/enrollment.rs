@@ -66,13 +66,23 @@ pub async fn enroll_server(
     invitation: &Invitation,
     name: &str,
 ) -> Result<v1::EnrollResponse, Error> {
+    let mut new_files = vec![directory.key_file(), directory.token_file(), directory.signing_key_file()];
+    new_files.retain(|file| !file.exists());
     let proof = Some(proof(directory, invitation.role, name)?);
     let request = v1::EnrollRequest { secret: invitation.secret.0.to_vec().into(), proof };
-    ask_any(&invitation.servers, &Trust::Pinned(invitation.fingerprint), |mut client| {
+    let answer = ask_any(&invitation.servers, &Trust::Pinned(invitation.fingerprint), |mut client| {
         let request = request.clone();
         async move { client.enroll(request).await }
     })
-    .await
+    .await;
+    // After any other error the cluster may know the keys, and a repetition needs them.
+    if let Err(Error::Refused(_)) = answer {
+        for file in new_files {
+            // A key that stays gives no right.
+            let _ = std::fs::remove_file(file);
+        }
+    }
+    answer
 }
 
 /// Fetches and stores the present CAs and addresses, and for a host a new certificate. `also` are further

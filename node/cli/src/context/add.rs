@@ -119,7 +119,7 @@ impl Add {
             let is_first_attempt = !directory.path().exists();
             let enrolled = spine_identity::enroll(directory, &invitation, &name).await;
             // After any other error the cluster may know the keys, and a repetition needs them.
-            if is_first_attempt && matches!(enrolled, Err(Error::OtherCluster(_))) {
+            if is_first_attempt && matches!(enrolled, Err(Error::OtherCluster(_) | Error::Refused(_))) {
                 fs::remove_dir_all(directory.path())?;
             }
             let enrolled = enrolled?;
