@@ -105,7 +105,7 @@ impl Scenario {
         if output.is_success() { Ok(output.stdout) } else { Err(output.to_string()) }
     }
 
-    fn ask_json(&self, machine: &str, line: &str) -> Result<Value, String> {
+    pub(super) fn ask_json(&self, machine: &str, line: &str) -> Result<Value, String> {
         let text = self.ask_text(machine, &format!("{line} -o json"))?;
         serde_json::from_str(&text).map_err(|error| format!("{line}: {error}: {text}"))
     }

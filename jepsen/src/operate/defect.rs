@@ -18,6 +18,8 @@ pub enum Defect {
     Command,
     /// `rotate` succeeds and does nothing
     Effect,
+    /// `apply --diff` writes
+    NoChange,
     /// `apply` also empties the policy of the application
     Application,
     /// `doctor` is always content
@@ -36,6 +38,7 @@ impl Defect {
         let task = match self {
             Self::Command => Task::PruneInUse,
             Self::Effect => Task::Rotate,
+            Self::NoChange => Task::MakeMistakes,
             Self::Advice => Task::ReplaceServer,
             Self::Application => Task::Apply,
             Self::Doctor | Self::Process => Task::Restart,
@@ -50,6 +53,7 @@ impl Defect {
         let case = match self {
             Self::Command => r#"apply*) $spine policy delete "$5" ;;"#,
             Self::Effect => "rotate*) exit ;;",
+            Self::NoChange => r#"apply*--diff) $spine apply -f "$3" ;;"#,
             Self::Application => "apply*) $spine policy write app-shop --rules '# none' ;;",
             Self::Doctor => "doctor*) echo []; exit ;;",
             Self::Advice => "'members remove'*) exit ;;",

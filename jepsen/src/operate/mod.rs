@@ -16,12 +16,14 @@ mod checks;
 mod defect;
 mod doctor;
 mod linking;
+mod mistakes;
 mod newcomers;
 mod recovery;
 mod schedule;
 mod servers;
 mod settings;
 mod typing;
+mod views;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,9 +69,11 @@ pub enum Rule {
     Command,
     /// An exit code of 0 meant what the command said.
     Effect,
+    /// A dry run or a refused command changes nothing.
+    NoChange,
     /// The application works, unless a command has said that it wouldn't.
     Application,
-    /// `spine doctor` isn't content while something is broken.
+    /// `spine doctor` and the other views aren't content while something is broken.
     Doctor,
     /// The advice of `spine doctor`, followed as printed, heals.
     Advice,
@@ -220,6 +224,8 @@ impl Scenario {
             Task::ChangeMode => self.change_mode(),
             Task::Apply => self.apply(),
             Task::PruneInUse => self.prune_policy_in_use(),
+            Task::MakeMistakes => self.make_mistakes(),
+            Task::BreakService => self.break_service(),
         }
     }
 

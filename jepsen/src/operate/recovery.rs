@@ -23,6 +23,11 @@ pub(super) struct Backup {
 }
 
 impl Scenario {
+    /// File of the newest backup.
+    pub(super) fn last_backup_file(&self) -> String {
+        self.backups.last().expect("the setup has made one").file.clone()
+    }
+
     pub(super) fn back_up(&mut self) -> Result<(), Failure> {
         let file = self.next_backup_file();
         self.type_as_operator(&format!("spine snapshot save {file}"), Repetition::MayFail)?;

@@ -39,6 +39,10 @@ pub enum Task {
     Apply,
     /// Try to prune a policy that a token has
     PruneInUse,
+    /// Type dry runs, and commands that must be refused
+    MakeMistakes,
+    /// Take a service from its callers in two ways, and look at all views
+    BreakService,
 }
 
 /// Way in which the main command of a task is typed.
@@ -88,7 +92,12 @@ impl Step {
         let manners = [Manner::Once, Manner::Repeated, Manner::Interrupted(delay), Manner::WrongMachine];
         let manner = manners[rng.random_range(..manners.len())];
         // These have no main command.
-        let manner = if matches!(task, Task::Restart | Task::PruneInUse) { Manner::Once } else { manner };
+        let manner =
+            if matches!(task, Task::Restart | Task::PruneInUse | Task::MakeMistakes | Task::BreakService) {
+                Manner::Once
+            } else {
+                manner
+            };
         Self { task, manner, heeds_warnings: rng.random(), seed: rng.random() }
     }
 }

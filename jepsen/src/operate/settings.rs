@@ -70,7 +70,7 @@ impl Scenario {
         self.must(OPERATOR, &format!("spine kv put reports/last today --token-file {name}.token")).map(drop)
     }
 
-    fn write_file(&mut self, text: &str) -> Result<String, Failure> {
+    pub(super) fn write_file(&mut self, text: &str) -> Result<String, Failure> {
         let file = format!("{SHARED}/{}.hcl", self.next_number());
         fs::write(&file, text)?;
         self.site.note(&format!("# {file}: {}", text.trim().replace('\n', "; ")))?;
