@@ -185,10 +185,11 @@ impl Applier {
 
     /// Replaces the state by one that was received from another node.
     pub(super) fn replace(&mut self, applied: Applied) {
+        // Counted first, so that the count is right for everybody who sees the new state.
+        self.metrics.installed();
         *self.next = applied;
         self.hub.replace(self.next.state.clone());
         self.applied.send_replace((*self.next).clone());
-        self.metrics.installed();
     }
 
     /// Frees the state, and then replaces it by the one that `load` returns. All readers block meanwhile. With
