@@ -14,7 +14,8 @@
 //! - [`mirror`] runs `spine mirror`, and moves clients from one registry to another.
 //! - [`prometheus`] runs a Prometheus server.
 //! - [`rounds`] sets how long tests of faults and searches take.
-//! - [`trace`] records the events of a simulation, so that two runs can be compared.
+//! - [`world`] is the machine of a simulated server. [`trace`] records the events of a simulation, so that two
+//!   runs can be compared.
 
 pub mod cluster;
 pub mod compat;
@@ -35,6 +36,7 @@ pub mod spine_process;
 pub mod trace;
 pub mod tutorial;
 pub mod wait;
+pub mod world;
 pub mod writers;
 
 pub use spine_fixtures::disk;

@@ -16,7 +16,7 @@ mod used;
 use std::{
     fmt,
     hash::{Hash, Hasher},
-    sync::{Arc, LazyLock, Weak},
+    sync::{Arc, LazyLock, Weak, atomic::Ordering},
 };
 
 use sha2::{Digest, Sha256};
@@ -197,6 +197,12 @@ impl AccessControl {
         let mut used = self.holders.used.list();
         used.retain(|used| governance.accepts(&used.id, used.authority.as_ref()));
         used
+    }
+
+    /// Number of times that a secret was hashed and looked up. Tests bound it for each kind of request.
+    #[doc(hidden)]
+    pub fn credential_lookups(&self) -> u64 {
+        self.holders.lookups.load(Ordering::Relaxed)
     }
 
     /// Accepts credentials of other systems from now on. Only the first call has an effect.

@@ -5,8 +5,7 @@
 //! its own, as many at a time as there are cores. A seed decides everything: it is enough to reproduce a
 //! failure, and `--trace` shows the events that led to it.
 //!
-//! - `plan`: decisions of a seed. `world`, `node`: environment of a node, and the node as a host. `client`:
-//!   the clients.
+//! - `plan`: decisions of a seed. `node`: a node as a host, on a machine of [`world`]. `client`: the clients.
 //! - `faults`: fault injection. `life`: membership changes. `scenario`: phases of a simulation. `invariants`,
 //!   `config`: checks after every step.
 //! - `revocation`: credentials that are revoked while clients write with them.
@@ -35,11 +34,10 @@ mod plan;
 mod revocation;
 mod scenario;
 mod watchdog;
-mod world;
 
 use std::process::ExitCode;
 
-use spine_tests::trace::Trace;
+use spine_tests::{trace::Trace, world};
 
 use crate::{
     cost::Cost,

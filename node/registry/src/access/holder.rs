@@ -2,7 +2,10 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use spine_core::{
@@ -30,6 +33,8 @@ pub(super) struct Holders {
     wall: Arc<WallClock>,
     /// Verifier of credentials of other systems.
     pub(super) identities: OnceLock<Arc<dyn ExternalIdentities>>,
+    /// Number of secrets that were hashed and looked up.
+    pub(super) lookups: AtomicU64,
 }
 
 /// Holder of a credential. The authorizer checks whether it is valid at this time.
@@ -48,6 +53,7 @@ impl Holders {
             principals: Principals::default(),
             grants: GrantCache::default(),
             identities: OnceLock::new(),
+            lookups: AtomicU64::new(0),
         }
     }
 
@@ -61,6 +67,7 @@ impl Holders {
             Caller::VerifiedUser(login) => return find(StoredCredential::User(login)).map(without_grant),
             Caller::Secret(Credential(text)) => text,
         };
+        self.lookups.fetch_add(1, Ordering::Relaxed);
         match find(StoredCredential::Token(hash_secret(&text))) {
             // The parts of a JWT are separated by dots, which neither tokens nor grants contain.
             Err(Reason::UnknownCredential) if text.contains('.') => {

@@ -10,7 +10,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -31,9 +31,10 @@ use spine_node::{
         net::{Listener, Net, Stream},
     },
 };
-use spine_tests::disk::{Rng, SimDisk, Unlocked};
 use tokio::{sync::Notify, time::timeout};
 use turmoil::net::{TcpListener, TcpStream};
+
+use crate::disk::{Rng, SimDisk, Unlocked};
 
 /// Time after which an idle driver confirms its last group.
 const CONFIRM_AFTER: Duration = Duration::from_millis(50);
@@ -41,7 +42,7 @@ const CONFIRM_AFTER: Duration = Duration::from_millis(50);
 const EPOCH_MS: i64 = 1_790_000_000_000;
 
 /// Machine of a node, which survives the node's runs.
-pub(crate) struct Machine {
+pub struct Machine {
     disk: Mutex<SimDisk>,
     engine: MemoryEngine,
     clock: Arc<SimClock>,
@@ -76,7 +77,12 @@ impl VoteRecord {
 
 impl Machine {
     /// Creates a machine with an empty disk, whose random choices all follow from `seed`.
-    pub(crate) fn new(seed: u64) -> Arc<Self> {
+    pub fn new(seed: u64) -> Arc<Self> {
+        Self::with_flush_time(seed, None)
+    }
+
+    /// The same, with flushes that all take this time, if one is given.
+    pub fn with_flush_time(seed: u64, fixed: Option<Duration>) -> Arc<Self> {
         let mut rng = Rng::new(seed);
         let ahead = Duration::from_millis(rng.below(1 << 40));
         let wall_error_ms = i64::try_from(rng.below(2_000)).expect("below 2000") - 1_000;
@@ -85,7 +91,12 @@ impl Machine {
             disk: Mutex::default(),
             engine: MemoryEngine::new(),
             clock: Arc::new(clock),
-            pace: Arc::new(FlushDelays { slow: AtomicBool::new(false), rng: SharedRng::new(rng.next_u64()) }),
+            pace: Arc::new(FlushDelays {
+                fixed,
+                slow: AtomicBool::new(false),
+                rng: SharedRng::new(rng.next_u64()),
+                begun: AtomicU64::new(0),
+            }),
             chance: Arc::new(SharedRng::new(rng.next_u64())),
             log: Mutex::default(),
             votes: Arc::default(),
@@ -93,7 +104,7 @@ impl Machine {
     }
 
     /// Votes that the node may have stored last.
-    pub(crate) fn votes(&self) -> Vec<Bytes> {
+    pub fn votes(&self) -> Vec<Bytes> {
         let submitted = self.log().and_then(|log| log.state().vote);
         let votes = locked(&self.votes);
         let known = [submitted, votes.flushed.clone(), votes.in_flight.clone()];
@@ -101,12 +112,12 @@ impl Machine {
     }
 
     /// Description of a vote that was lost in a restart, if one was.
-    pub(crate) fn lost_vote(&self) -> Option<String> {
+    pub fn lost_vote(&self) -> Option<String> {
         locked(&self.votes).lost.clone()
     }
 
     /// World for the next run.
-    pub(crate) fn world(self: &Arc<Self>) -> World {
+    pub fn world(self: &Arc<Self>) -> World {
         let (engine, machine) = (self.engine.clone(), Arc::clone(self));
         World {
             clock: self.clock.clone(),
@@ -121,18 +132,18 @@ impl Machine {
     }
 
     /// Disk of the current run.
-    pub(crate) fn disk(&self) -> SimDisk {
+    pub fn disk(&self) -> SimDisk {
         locked(&self.disk).clone()
     }
 
     /// Log of the current run.
-    pub(crate) fn log(&self) -> Option<Arc<dyn LogStore>> {
+    pub fn log(&self) -> Option<Arc<dyn LogStore>> {
         locked(&self.log).clone()
     }
 
     /// Cuts the power. The run must be ended before anything else happens. The next run finds everything
     /// durable, and a random part of the rest. Returns whether anything was lost.
-    pub(crate) fn cut_power(&self, rng: &mut Rng) -> bool {
+    pub fn cut_power(&self, rng: &mut Rng) -> bool {
         let mut disk = locked(&self.disk);
         let (found, lost) = disk.crashed(rng);
         disk.cut_power();
@@ -142,13 +153,18 @@ impl Machine {
         lost
     }
 
+    /// Number of flushes of the log in all runs.
+    pub fn flushes(&self) -> u64 {
+        self.pace.begun.load(Ordering::Relaxed)
+    }
+
     /// Makes the disk slow, or fast again.
-    pub(crate) fn set_slow(&self, slow: bool) {
+    pub fn set_slow(&self, slow: bool) {
         self.pace.slow.store(slow, Ordering::Relaxed);
     }
 
     /// Moves the wall clock by `by_ms` milliseconds.
-    pub(crate) fn jump_wall(&self, by_ms: i64) {
+    pub fn jump_wall(&self, by_ms: i64) {
         self.clock.wall_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
@@ -215,14 +231,22 @@ impl LogDriverTask {
 /// Random duration of flushes.
 #[derive(Debug)]
 struct FlushDelays {
+    /// Duration of each flush, in the place of a random one.
+    fixed: Option<Duration>,
     slow: AtomicBool,
     rng: SharedRng,
+    /// Number of flushes so far.
+    begun: AtomicU64,
 }
 
 impl FlushDelays {
     /// Duration of the next flush: usually a few milliseconds, sometimes much longer, and on a slow disk
     /// usually much longer.
     fn flush_takes(&self) -> Duration {
+        self.begun.fetch_add(1, Ordering::Relaxed);
+        if let Some(fixed) = self.fixed {
+            return fixed;
+        }
         let slow = self.slow.load(Ordering::Relaxed);
         let ms = self.rng.with(|rng| match rng.below(100) {
             0 => 20 + rng.below(100),
@@ -254,21 +278,21 @@ impl Clock for SimClock {
 }
 
 /// Simulated time since the start; zero outside of a simulated host.
-pub(crate) fn now() -> Duration {
+pub fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }
 
 /// Random generator that several owners share.
-pub(crate) struct SharedRng(Mutex<Rng>);
+pub struct SharedRng(Mutex<Rng>);
 
 impl SharedRng {
     /// Creates a generator whose numbers follow from `seed`.
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self(Mutex::new(Rng::new(seed)))
     }
 
     /// Draws from the generator.
-    pub(crate) fn with<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
+    pub fn with<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         draw(&mut locked(&self.0))
     }
 }
@@ -326,6 +350,6 @@ impl Listener for SimListener {
 }
 
 /// Locks a mutex. Poisoning is ignored: the simulation has one thread, and a panic ends it.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
