@@ -11,6 +11,10 @@ pub mod split;
 mod unary;
 pub mod version;
 
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::unary::ReceivedMessage;
+
 /// The native API for clients, `spine.v1`.
 pub mod v1 {
     #![allow(clippy::all, clippy::pedantic, missing_docs, unused_qualifications, unreachable_pub)]

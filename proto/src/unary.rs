@@ -7,7 +7,7 @@
 #[cfg(feature = "server")]
 mod answer;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use tonic::{
     Request, Response, Status,
@@ -17,6 +17,8 @@ use tonic::{
     codegen::{Body as HttpBody, StdError, http},
 };
 
+#[cfg(feature = "server")]
+pub use self::answer::ReceivedMessage;
 #[cfg(feature = "server")]
 pub(crate) use self::answer::answer;
 
@@ -50,12 +52,20 @@ fn boxed(message: impl Message + 'static) -> Box<dyn AnyMessage> {
 
 /// Message of any type that is ready to be sent.
 pub(crate) trait AnyMessage: Send + Sync {
-    fn encode_into(&self, buffer: &mut EncodeBuf<'_>);
+    /// Length of its encoding.
+    fn length(&self) -> usize;
+
+    /// Appends its encoding. Only one type of buffer is offered, because each is compiled for all messages.
+    fn append_to(&self, bytes: &mut Vec<u8>);
 }
 
 impl<M: Message> AnyMessage for M {
-    fn encode_into(&self, buffer: &mut EncodeBuf<'_>) {
-        self.encode_raw(buffer);
+    fn length(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        self.encode_raw(bytes);
     }
 }
 
@@ -82,7 +92,9 @@ impl Encoder for AnyCodec {
     type Error = Status;
 
     fn encode(&mut self, message: Self::Item, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.encode_into(buffer);
+        let mut bytes = Vec::with_capacity(message.length());
+        message.append_to(&mut bytes);
+        buffer.put_slice(&bytes);
         Ok(())
     }
 }

@@ -42,7 +42,7 @@ impl Catalog for Api {
         request: Request<v1::DeregisterRequest>,
     ) -> Result<Response<v1::DeregisterResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
-        let deregister = decode::deregister(request, self.name())?;
+        let deregister = decode::deregister(request, self.name.clone())?;
         let warning = self.deregistration_warning(&deregister);
         match self.propose(&cx, Command::Deregister(deregister)).await? {
             (index, Outcome::Deregistered { found }) => Ok(warning::response(

@@ -67,7 +67,7 @@ impl Api {
         let governance = |change| Command::Governance(GovernanceUpdate::always(change).into());
         match planned {
             Planned::SetMaintenance(request) => {
-                let (mut node, scope) = decode::node_and_scope(&request.node, self.name()).ok()?;
+                let (mut node, scope) = decode::node_and_scope(&request.node, self.name.clone()).ok()?;
                 let instance = match request.target.filter(|_| request.enable)? {
                     set_maintenance_request::Target::Instance(id) => Some(InstanceId::parse(&id).ok()?),
                     set_maintenance_request::Target::WholeNode(_) => None,
@@ -78,7 +78,7 @@ impl Api {
                 Maintenance { node, instance }.beginning(None, "").ok()
             }
             Planned::Deregister(request) => {
-                let mut removal = decode::deregister(request, self.name()).ok()?;
+                let mut removal = decode::deregister(request, self.name.clone()).ok()?;
                 if let (Target::Instance(id), Scope::Servers) = (&removal.target, removal.scope) {
                     let key = InstanceKey { node: removal.node, id: id.clone() };
                     (removal.node, removal.scope) =

@@ -18,7 +18,7 @@ impl Health for Api {
         request: Request<v1::UpdateCheckRequest>,
     ) -> Result<Response<v1::UpdateCheckResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
-        let update = decode::check_update(request, self.name())?;
+        let update = decode::check_update(request, self.name.clone())?;
         match self.propose(&cx, Command::CheckUpdate(update)).await? {
             (index, Outcome::CheckUpdated { .. } | Outcome::Renewed(_)) => {
                 Ok(Response::new(v1::UpdateCheckResponse { index: index.0 }))

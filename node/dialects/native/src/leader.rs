@@ -1,42 +1,28 @@
 //! Tells clients where to go. Every response has the address of the leader, so that they can send writes there
 //! directly, and a server that is cut off says that it isn't ready.
 
-use axum::{
-    extract::{Request, State},
-    middleware::{Next, from_fn_with_state},
-    response::Response,
-};
-use http::{HeaderMap, HeaderValue, header::USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue, header::USER_AGENT};
 use spine_core::{Dialect, OneMember};
 use spine_registry::{cut_off::is_cut_off, read::Read, registry::Context};
-use tonic::service::Routes;
 
 use super::{Api, status};
 
-const LEADER: &str = "spine-leader";
+const LEADER: HeaderName = HeaderName::from_static("spine-leader");
 
-/// Wraps the services so that each response names the leader.
-pub(super) fn name_leader(routes: Routes, api: Api) -> Routes {
-    let layer = from_fn_with_state(api, add_leader);
-    Routes::from(routes.into_axum_router().layer(layer))
-}
-
-async fn add_leader(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let expects_no_leader = expects_no_leader(request.headers());
-    let mut response = next.run(request).await;
-    if !expects_no_leader && status::lacks_leader(response.headers()) && is_cut_off(&*api.registry) {
-        status::report_cut_off(response.headers_mut());
+/// Names the leader in the headers of a response, or says that this server is cut off.
+pub(super) fn direct_client(api: &Api, expects_no_leader: bool, response: &mut HeaderMap) {
+    if !expects_no_leader && status::lacks_leader(response) && is_cut_off(&*api.registry) {
+        status::report_cut_off(response);
     }
-    if let Some(address) = address(&api) {
-        response.headers_mut().insert(LEADER, address);
+    if let Some(address) = address(api) {
+        response.insert(LEADER, address);
     }
-    response
 }
 
 /// True for the Rust client, which has only tonic's name before release 0.6.0, and for the calls that an agent
 /// makes for it. It tries another server after either code. But it takes `not_ready` from all its servers for a
 /// cluster that can't be reached, and gives up, while after `no_leader` it retries until its deadline.
-fn expects_no_leader(headers: &HeaderMap) -> bool {
+pub(super) fn expects_no_leader(headers: &HeaderMap) -> bool {
     let name = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
     name.is_none_or(|name| name.starts_with(b"tonic/") || name.starts_with(b"spine-client/"))
 }

@@ -3,7 +3,7 @@
 //! A call has three steps. [`decode`] converts the message to a command or a query, the [`Registry`] or a
 //! [`View`] executes it, and [`encode`] or [`status`] converts the result to a message or an error status.
 //! Watches are in [`watch`], and the standard health service, which reports whether this server is ready, is
-//! in [`readiness`]. [`unread`] handles requests that can't be decoded.
+//! in [`readiness`]. [`service`] finds the handler of a call, and [`unread`] handles requests that can't be decoded.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on `spine-proto` and `spine-grant`, and on nothing
 //! that implements the registry.
@@ -41,6 +41,7 @@ mod registration;
 mod restore;
 mod scan;
 mod secrets;
+mod service;
 mod session;
 mod transaction;
 mod txn;
@@ -56,6 +57,7 @@ pub mod internal {
         calls::{CallClass, classify},
         decode::{check_update, deregister},
         registration::{decode, encode},
+        service::NativeService,
     };
 
     /// The feed on the connections of agents, and their side of it.
@@ -95,6 +97,7 @@ use spine_registry::{
 use tokio::time::Instant;
 use tonic::{Request, Status, metadata::MetadataMap, service::Routes};
 
+use self::service::{NativeService, Requests, Services};
 pub use self::status::{client_limit, not_ready, tls_required};
 
 /// Functions of the server process that the native API needs: those that concern the process and its machine,
@@ -179,61 +182,70 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
 
 /// The same with further services, which get the same guards. Each of their calls must take a single message.
 pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Routes {
-    let api = Api {
-        registry: Arc::new(FailFast(registry)),
-        settings: Arc::new(settings),
-        draw: Arc::default(),
-        leaves: Arc::default(),
-    };
-    macro_rules! bounded {
-        ($server:path) => {
-            <$server>::new(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
+    NativeService::new(registry, settings, more).into_routes()
+}
+
+impl NativeService {
+    /// Creates the service for the calls of [`services_with`].
+    pub fn new(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Self {
+        let api = Api {
+            name: registry.status().name,
+            registry: Arc::new(FailFast(registry)),
+            settings: Arc::new(settings),
+            draw: Arc::default(),
+            leaves: Arc::default(),
         };
-    }
-    let single = more
-        .add_service(bounded!(v1::kv_server::KvServer<Api>))
-        .add_service(bounded!(v1::catalog_server::CatalogServer<Api>))
-        .add_service(bounded!(v1::health_server::HealthServer<Api>))
-        .add_service(bounded!(v1::maintenance_server::MaintenanceServer<Api>))
-        .add_service(bounded!(v1::transactions_server::TransactionsServer<Api>))
-        .add_service(bounded!(v1::queries_server::QueriesServer<Api>))
-        .add_service(bounded!(v1::events_server::EventsServer<Api>))
-        .add_service(bounded!(v1::lease_server::LeaseServer<Api>))
-        .add_service(bounded!(v1::lock_server::LockServer<Api>))
-        .add_service(bounded!(v1::election_server::ElectionServer<Api>))
-        .add_service(bounded!(v1::members_server::MembersServer<Api>))
-        .add_service(bounded!(v1::autopilot_server::AutopilotServer<Api>))
-        .add_service(bounded!(v1::mesh_server::MeshServer<Api>))
-        .add_service(bounded!(v1::watch_server::WatchServer<Api>))
-        .add_service(bounded!(v1::sessions_server::SessionsServer<Api>))
-        .add_service(bounded!(v1::governance_server::GovernanceServer<Api>))
-        .add_service(bounded!(v1::audit_server::AuditServer<Api>))
-        .add_service(bounded!(v1::secrets_server::SecretsServer<Api>))
-        .add_service(bounded!(v1::mirror_server::MirrorServer<Api>))
-        .add_service(bounded!(v1::objects_server::ObjectsServer<Api>))
-        .add_service(bounded!(v1::overview_server::OverviewServer<Api>))
-        .add_service(bounded!(v1::effects_server::EffectsServer<Api>))
-        .add_service(bounded!(v1::admin_server::AdminServer<Api>))
-        .add_service(
-            readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
+        let feed = feed::router(api.registry.clone(), api.settings.host.clone(), Dialect::Native);
+        let mut services = Services::new(api.clone(), feed, more);
+        let limit = limits::GRPC_MESSAGE_BYTES_MAX;
+        macro_rules! add {
+            ($requests:ident: $($server:path),+) => {
+                $(services.add(Requests::$requests, <$server>::new(api.clone()).max_decoding_message_size(limit));)+
+            };
+        }
+        add!(
+            Single: v1::kv_server::KvServer<Api>,
+            v1::catalog_server::CatalogServer<Api>,
+            v1::health_server::HealthServer<Api>,
+            v1::maintenance_server::MaintenanceServer<Api>,
+            v1::transactions_server::TransactionsServer<Api>,
+            v1::queries_server::QueriesServer<Api>,
+            v1::events_server::EventsServer<Api>,
+            v1::lease_server::LeaseServer<Api>,
+            v1::lock_server::LockServer<Api>,
+            v1::election_server::ElectionServer<Api>,
+            v1::members_server::MembersServer<Api>,
+            v1::autopilot_server::AutopilotServer<Api>,
+            v1::mesh_server::MeshServer<Api>,
+            v1::watch_server::WatchServer<Api>,
+            v1::sessions_server::SessionsServer<Api>,
+            v1::governance_server::GovernanceServer<Api>,
+            v1::audit_server::AuditServer<Api>,
+            v1::secrets_server::SecretsServer<Api>,
+            v1::mirror_server::MirrorServer<Api>,
+            v1::objects_server::ObjectsServer<Api>,
+            v1::overview_server::OverviewServer<Api>,
+            v1::effects_server::EffectsServer<Api>,
+            v1::admin_server::AdminServer<Api>
         );
-    // The requests of the other services are streams. A restore checks the sender's right before it reads one.
-    let restore = bounded!(v1::restore_server::RestoreServer<Api>);
-    // Many tools only support the older version of reflection.
-    // Its decoded definitions take 1 MiB, and most servers are never asked for them.
-    let newer = on_demand::OnDemand::new(|| {
-        reflection().build_v1().expect(COMPILED).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
-    });
-    let older = on_demand::OnDemand::new(|| {
-        reflection()
-            .build_v1alpha()
-            .expect(COMPILED)
-            .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
-    });
-    let routes =
-        unread::guarded(single, api.clone()).add_service(restore).add_service(newer).add_service(older);
-    let feed = feed::router(api.registry.clone(), api.settings.host.clone(), Dialect::Native);
-    leader::name_leader(routes.into_axum_router().merge(feed).into(), api)
+        services.add(Requests::Single, readiness::service(api.clone()).max_decoding_message_size(limit));
+        // A restore checks the sender's right before it reads a request.
+        add!(Streams: v1::restore_server::RestoreServer<Api>);
+        // Many tools only support the older version of reflection.
+        // Its decoded definitions take 1 MiB, and most servers are never asked for them.
+        let newer = on_demand::OnDemand::new(|| {
+            reflection().build_v1().expect(COMPILED).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
+        });
+        let older = on_demand::OnDemand::new(|| {
+            reflection()
+                .build_v1alpha()
+                .expect(COMPILED)
+                .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
+        });
+        services.add(Requests::Streams, newer);
+        services.add(Requests::Streams, older);
+        services.into()
+    }
 }
 
 /// Context of a call: its credential, its peer and its deadline, with the default settings.
@@ -267,6 +279,8 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
 /// Shared state of all services.
 #[derive(Clone)]
 struct Api {
+    /// Name of this server, which is also the name of its node.
+    name: NodeName,
     registry: Arc<dyn Registry>,
     settings: Arc<Settings>,
     draw: Arc<LeaseIdGenerator>,
@@ -376,14 +390,9 @@ impl Api {
         v1::ReadHeader {
             index: index.0,
             applied_index: applied.0,
-            server: self.name().to_string(),
+            server: self.name.to_string(),
             ..Default::default()
         }
-    }
-
-    /// Name of this server, which is also the name of its node.
-    fn name(&self) -> NodeName {
-        self.registry.status().name
     }
 }
 

@@ -40,7 +40,7 @@ impl Api {
         node: &str,
         target: Option<Target>,
     ) -> Result<Maintenance, Error> {
-        let (node, scope) = decode::node_and_scope(node, self.name())?;
+        let (node, scope) = decode::node_and_scope(node, self.name.clone())?;
         let id = match target {
             Some(Target::Instance(id)) => InstanceId::parse(&id)?,
             Some(Target::WholeNode(v1::WholeNode {})) => return Ok(Maintenance { node, instance: None }),

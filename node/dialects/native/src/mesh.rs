@@ -47,7 +47,7 @@ impl Mesh for Api {
         request: Request<v1::RegisterSidecarRequest>,
     ) -> Result<Response<v1::RegisterSidecarResponse>, Status> {
         let (cx, request) = self.open(request);
-        let done = mesh::register_sidecar(&*self.registry, &cx, &plan(request, self.name())?).await?;
+        let done = mesh::register_sidecar(&*self.registry, &cx, &plan(request, self.name.clone())?).await?;
         let (service, proxy) =
             done.register.service.zip(done.service.proxy).expect("a sidecar is a service and a proxy");
         Ok(Response::new(v1::RegisterSidecarResponse {

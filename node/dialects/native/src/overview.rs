@@ -49,7 +49,7 @@ impl v1::overview_server::Overview for Api {
         let unlisted = failures.len().saturating_sub(FAILURES_LISTED_MAX);
         failures.truncate(FAILURES_LISTED_MAX);
         Ok(Response::new(v1::GetOverviewResponse {
-            server: self.name().to_string(),
+            server: self.name.to_string(),
             wall_ms: wall.0,
             findings: [found.cluster, found.restart]
                 .into_iter()
@@ -83,7 +83,7 @@ impl v1::overview_server::Overview for Api {
             .make(&view.client(), Effort::Brief, move || history::of_service(&view, &service, limit))
             .await?;
         Ok(Response::new(v1::GetServiceHistoryResponse {
-            server: self.name().to_string(),
+            server: self.name.to_string(),
             wall_ms: wall.0,
             history: Some(changes(found)),
             stale,

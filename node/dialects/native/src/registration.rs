@@ -33,7 +33,7 @@ impl Api {
         let whole_monitors = request.checks.iter().filter(|check| check.replaces_secrets);
         let whole_monitors = whole_monitors.filter_map(|check| CheckId::parse(&check.id).ok()).collect();
         let DecodedRegistration { main, sidecar } =
-            decode::registration(request, self.name(), self.settings.default_service_ttl)?;
+            decode::registration(request, self.name.clone(), self.settings.default_service_ttl)?;
         if let Some(sidecar) = &sidecar {
             self.check_sidecar(cx, &sidecar.registration, &main.registration).await?;
         }
@@ -64,7 +64,7 @@ impl Api {
         cx: &Context,
         request: v1::UpdateInstanceRequest,
     ) -> Result<v1::UpdateInstanceResponse, Error> {
-        let update = decode::instance_update(request, self.name())?;
+        let update = decode::instance_update(request, self.name.clone())?;
         self.check_not_defined(cx, &update)?;
         let asked = InstanceKey { node: update.node.clone(), id: update.id.clone() };
         let is_named = update.scope == Scope::Node;
@@ -77,8 +77,11 @@ impl Api {
     /// but only if they were registered at feature level 9.
     fn check_not_defined(&self, cx: &Context, update: &InstanceUpdate) -> Result<(), Error> {
         let InstanceUpdate { node, id, ignores_agent, .. } = update;
-        let host =
-            self.settings.host.as_ref().filter(|_| !ignores_agent && node.folded() == self.name().folded());
+        let host = self
+            .settings
+            .host
+            .as_ref()
+            .filter(|_| !ignores_agent && node.folded() == self.name.clone().folded());
         let Some(service) = host.and_then(|host| host.defined_service(id)) else { return Ok(()) };
         self.registry.newest_view(cx).require(Need::named(
             Access::Write,

@@ -4,22 +4,18 @@
 //! The gRPC library decodes messages and creates the status if that fails. Nothing was written then.
 //! [`guard`] recognizes such a status because it lacks the metadata of Spine's errors, and adds it.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{future::ready, net::SocketAddr, pin::Pin, sync::Arc};
 
-use axum::{
-    body::Body,
-    extract::{Request, State},
-    middleware::{Next, from_fn_with_state},
-    response::Response,
-};
+use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use http_body_util::{BodyStream, StreamBody};
 use spine_core::{
     Dialect, RejectionRow,
     access::{Access, Need, Resource},
 };
+use spine_proto::ReceivedMessage;
 use spine_registry::{
     access::{BodyMeter, Demand, precheck},
     fair::Client,
@@ -27,7 +23,7 @@ use spine_registry::{
     registry::{Context, Error, Registry},
 };
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status, metadata::MetadataMap, service::Routes, transport::server::TcpConnectInfo};
+use tonic::{Code, Status, metadata::MetadataMap, transport::server::TcpConnectInfo};
 
 use super::{
     Api, credential_of,
@@ -37,6 +33,9 @@ use crate::limits;
 
 /// Header of the status for a message whose compression the server doesn't support.
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
+
+/// Header of a request whose messages may be compressed.
+const ENCODING: &str = "grpc-encoding";
 
 /// Size of the flag and the length before a message.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -66,24 +65,29 @@ const UNKNOWN_METHOD: RejectionRow = RejectionRow {
     retry: false,
 };
 
-/// Wraps the services with a time limit for receiving the request, a check of the credential before a large
+/// Passes a request to `handle`, with a time limit for receiving it, a check of the credential before a large
 /// message, and error metadata for requests that can't be decoded. A large message is decoded on another
 /// thread.
 ///
-/// Each request must be a single message: in a stream of requests, the client may pause as long as it likes.
-pub(super) fn guarded(routes: Routes, api: Api) -> Routes {
-    Routes::from(routes.into_axum_router().layer(from_fn_with_state(api, guard)))
-}
-
-async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
+/// The request must be a single message: in a stream of requests, the client may pause as long as it likes.
+pub(super) async fn guard<F>(api: &Api, request: Request, handle: impl FnOnce(Request) -> F) -> Response
+where
+    F: Future<Output = Response> + Send + 'static,
+{
     // It counts the message until the request is answered.
     let mut sender = UncheckedSender::of(&request, api.registry.clone());
-    let (head, body) = request.into_parts();
-    let (body, bytes) = read_ahead(in_time(body), &mut sender).await;
-    let handling = next.run(Request::from_parts(head, body));
+    let (mut head, body) = request.into_parts();
+    let ReadAhead { body, bytes, message } = read_ahead(in_time(body), &mut sender).await;
+    // The library refuses a request that announces a compression.
+    if let Some(message) = message.filter(|_| !head.headers.contains_key(ENCODING)) {
+        head.extensions.insert(ReceivedMessage(message));
+    }
+    let handling = handle(Request::from_parts(head, body));
     let mut response = if bytes > limits::UNCHECKED_BYTES_MAX {
         let client = Client::of(&*api.registry, &sender.context());
-        api.workers().begin(&client, handling).await.unwrap_or_else(|full| Status::from(full).into_http())
+        Box::pin(api.workers().begin(&client, handling))
+            .await
+            .unwrap_or_else(|full| Status::from(full).into_http())
     } else {
         handling.await
     };
@@ -95,14 +99,25 @@ async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response
     super::unbuffered::use_own_body(response)
 }
 
-/// Receives the message of a request, so that the library decodes it without waiting. Returns the body with
-/// the number of bytes that it has ready.
+/// Body of a request, of which the first message was received.
+struct ReadAhead {
+    body: Body,
+    /// Number of bytes that the body has ready.
+    bytes: usize,
+    /// The message without its prefix, if it isn't compressed and the body is known to end with it.
+    message: Option<Bytes>,
+}
+
+/// Receives the message of a request, so that the library decodes it without waiting.
 ///
 /// The body fails if the message is large and the sender lacks what its method demands, because decoding it
 /// would take long, or if there is no memory for it.
-async fn read_ahead(body: Body, sender: &mut UncheckedSender) -> (Body, usize) {
-    let failed = |error| (Body::from_stream(stream::iter([Err::<Bytes, axum::Error>(error)])), 0);
-    let mut rest = body.into_data_stream().fuse();
+async fn read_ahead(body: Body, sender: &mut UncheckedSender) -> ReadAhead {
+    let failed = |error| {
+        let body = Body::from_stream(stream::iter([Err::<Bytes, axum::Error>(error)]));
+        ReadAhead { body, bytes: 0, message: None }
+    };
+    let mut rest = body.into_data_stream().try_filter(|piece| ready(!piece.is_empty())).peekable();
     let mut received = Vec::new();
     while received.len() < awaited_bytes(&received) {
         match rest.next().await {
@@ -114,15 +129,26 @@ async fn read_ahead(body: Body, sender: &mut UncheckedSender) -> (Body, usize) {
             return failed(axum::Error::new(Status::from(refusal)));
         }
     }
+    let received = Bytes::from(received);
+    // Without waiting: the client of an unknown method with a stream expects its error before it sends more.
+    let has_ended = matches!(Pin::new(&mut rest).peek().now_or_never(), Some(None));
+    let message = only_message(&received).filter(|_| has_ended);
     // The library would decode further messages, only to drop them.
-    let end = rest.map(|piece| match piece {
-        Ok(piece) if !piece.is_empty() => {
-            Err(axum::Error::new(Status::internal("the call takes one message")))
-        }
-        other => other,
-    });
-    let bytes = received.len();
-    (Body::from_stream(stream::iter([Ok(Bytes::from(received))]).chain(end)), bytes)
+    let end = rest.and_then(|_| ready(Err(axum::Error::new(Status::internal("the call takes one message")))));
+    ReadAhead {
+        bytes: received.len(),
+        body: Body::from_stream(stream::iter([Ok(received)]).chain(end)),
+        message,
+    }
+}
+
+/// The message in these bytes, if they are exactly one that is neither compressed nor too large.
+fn only_message(received: &Bytes) -> Option<Bytes> {
+    let ([0, length @ ..], message) = received.split_first_chunk::<PREFIX_BYTES>()? else {
+        return None;
+    };
+    let is_whole = u32::from_be_bytes(*length) as usize == message.len();
+    (is_whole && message.len() <= limits::GRPC_MESSAGE_BYTES_MAX).then(|| received.slice(PREFIX_BYTES..))
 }
 
 /// Number of bytes to receive of a body that begins like this.

@@ -1,4 +1,4 @@
-//! Connections of etcd's port, which send everything of one turn with one system call.
+//! Connections of the ports for gRPC, which send everything of one turn with one system call.
 //!
 //! The library of HTTP/2 flushes after each frame of 256 bytes or more. So the response to a read would take
 //! two packets, and several responses would never share one. Here its flushes do nothing, and the bytes are

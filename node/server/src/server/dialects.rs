@@ -6,6 +6,7 @@ use axum::Router;
 use spine_consul::ConsulService;
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
+use spine_native::internal::NativeService;
 use spine_replica::Node;
 use tonic::service::Routes;
 use tower::{Layer, util::Either};
@@ -16,7 +17,7 @@ use super::{
     host::Host,
     metrics_port,
     ops::ServerHandles,
-    router::{PortService, ReadyRouters},
+    router::{DirectApi, PortService, ReadyRouters},
 };
 use crate::{config::Config, telemetry::count::Count};
 
@@ -32,26 +33,28 @@ pub(super) fn routers(
     let consul = consul_service(config, handles);
     let http = http_router(consul.clone(), host.clone(), handles, &requests);
     let etcd = etcd_service(node, config, handles);
+    let native = native_service(config, handles, host, identities);
     let metrics = metrics_port::router(handles.clone(), etcd.clone(), config.etcd.endpoint.is_some());
     ReadyRouters {
         registry: handles.registry.clone(),
         metrics: metrics.layer(Count::new(handles.metrics.clone(), |_| "ops")),
         http: handles.traced(http),
         consul: port_service(Either::Left(consul), handles, &requests),
-        grpc: handles.traced(grpc_router(node, config, handles, host, &requests, identities)),
-        etcd: port_service(Either::Right(etcd), handles, &requests),
+        grpc: handles.traced(grpc_router(node, native.clone(), handles, &requests)),
+        native: port_service(Either::Right(Either::Right(native.clone())), handles, &requests),
+        native_services: native,
+        etcd: port_service(Either::Right(Either::Left(etcd)), handles, &requests),
     }
 }
 
 /// Puts a router around an API only if limits or traces need one.
-fn port_service(
-    api: Either<ConsulService, EtcdService>,
-    handles: &ServerHandles,
-    requests: &ClientRequests,
-) -> PortService {
+fn port_service(api: DirectApi, handles: &ServerHandles, requests: &ClientRequests) -> PortService {
     let (dialect, count) = match api {
         Either::Left(_) => (Dialect::Consul, Count::new(handles.metrics.clone(), |_| "consul")),
-        Either::Right(_) => (Dialect::Etcd, Count::new(handles.metrics.clone(), |_| "etcd")),
+        Either::Right(Either::Left(_)) => (Dialect::Etcd, Count::new(handles.metrics.clone(), |_| "etcd")),
+        Either::Right(Either::Right(_)) => {
+            (Dialect::Native, Count::new(handles.metrics.clone(), grpc_dialect))
+        }
     };
     if !requests.has_limits() && handles.metrics.tracer.is_none() {
         return PortService::Right(count.layer(api));
@@ -100,21 +103,28 @@ fn http_dialect(path: &str) -> &'static str {
     }
 }
 
-fn grpc_router(
-    node: &Node,
+fn native_service(
     config: &Config,
     handles: &ServerHandles,
     host: Arc<Host>,
-    requests: &ClientRequests,
     identities: Routes,
-) -> Router {
+) -> NativeService {
     let settings = spine_native::Settings {
         default_service_ttl: config.default_service_ttl,
         host: Some(host),
         ..spine_native::Settings::default()
     };
-    let services = spine_native::services_with(handles.registry.clone(), settings, identities);
-    let services = spine_xds::add_services(services, handles.registry.clone(), handles.metrics.xds());
+    NativeService::new(handles.registry.clone(), settings, identities)
+}
+
+fn grpc_router(
+    node: &Node,
+    native: NativeService,
+    handles: &ServerHandles,
+    requests: &ClientRequests,
+) -> Router {
+    let services =
+        spine_xds::add_services(native.into_routes(), handles.registry.clone(), handles.metrics.xds());
     let services = services.clone().add_service(node.relay(services));
     requests
         .limit(services.into_axum_router(), Dialect::Native)

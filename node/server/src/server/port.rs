@@ -268,8 +268,8 @@ async fn connection(
         for_http2(stream, protocol, turn.clone())
     };
     let (stream, corked): (Box<dyn Stream>, _) = match protocol {
-        Protocol::Http1 | Protocol::Http2 => (stream, None),
-        Protocol::Etcd => {
+        Protocol::Http1 => (stream, None),
+        Protocol::Http2 | Protocol::Etcd => {
             let corked = Corked::new(stream);
             (Box::new(corked.clone()), Some(corked))
         }

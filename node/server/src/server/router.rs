@@ -12,6 +12,7 @@ use axum::{
 use spine_consul::{ConsulService, StartingServer};
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
+use spine_native::internal::NativeService;
 use spine_registry::{Registry, fair::Client, grpc_status::LACKS_QUORUM};
 use spine_replica::startup::WaitStatus;
 use tokio::sync::SetOnce;
@@ -26,7 +27,8 @@ pub(super) type PortService = Either<Router, DirectService>;
 
 /// API that finds its handlers itself. It needs no router unless there are limits or traces, which saves up
 /// to a tenth of a request.
-pub(super) type DirectService = Counted<Either<ConsulService, EtcdService>>;
+pub(super) type DirectService = Counted<DirectApi>;
+pub(super) type DirectApi = Either<ConsulService, Either<EtcdService, NativeService>>;
 
 /// Routers of a server that is ready.
 pub(super) struct ReadyRouters {
@@ -35,6 +37,9 @@ pub(super) struct ReadyRouters {
     /// The part of `http` below `/v1/`.
     pub(super) consul: PortService,
     pub(super) grpc: Router,
+    /// The part of `grpc` for which `native_services` has a service.
+    pub(super) native: PortService,
+    pub(super) native_services: NativeService,
     pub(super) etcd: PortService,
     pub(super) metrics: Router,
 }
@@ -57,7 +62,13 @@ impl PortRouters {
         let starting = NotReady(wait_status.clone())
             .grpc()
             .route_service("/spine.v1.Enrollment/Describe", enrollment.service());
-        self.port(starting, |ready, _| Either::Left(ready.grpc.clone()))
+        self.port(starting, |ready, path| {
+            if ready.native_services.has_service_for(path) {
+                ready.native.clone()
+            } else {
+                Either::Left(ready.grpc.clone())
+            }
+        })
     }
 
     /// Router of the port for etcd's API.
