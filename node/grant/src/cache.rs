@@ -72,11 +72,25 @@ impl GrantCache {
     /// # Errors
     /// The reason why the grant isn't accepted.
     pub fn verify(&self, token: &str, governance: &Governance) -> Result<Arc<Grant>, Reason> {
+        self.verify_hashed(token, || Sha256::digest(token).into(), governance)
+    }
+
+    /// The same for a caller that may have the SHA-256 digest of `token` already.
+    ///
+    /// # Errors
+    /// As there.
+    #[doc(hidden)]
+    pub fn verify_hashed(
+        &self,
+        token: &str,
+        hash: impl FnOnce() -> TokenHash,
+        governance: &Governance,
+    ) -> Result<Arc<Grant>, Reason> {
         // Longer texts aren't hashed.
         if token.len() > limits::GRANT_TEXT_BYTES_MAX {
             return Err(Reason::Malformed);
         }
-        let hash = Sha256::digest(token).into();
+        let hash = hash();
         let cached = self.generations.lock().get(&hash, token.len());
         match cached {
             Some(cached) if cached.version == governance.grant_rules_version() => cached.judged,

@@ -118,6 +118,8 @@ pub struct RegistrySettings {
 /// Registry of a node.
 pub struct NodeRegistry {
     settings: RegistrySettings,
+    /// Id of the cluster, as each status shows it.
+    cluster_id: Arc<str>,
     hub: Arc<Hub>,
     access: Arc<AccessControl>,
     consensus: Arc<Consensus>,
@@ -228,6 +230,7 @@ impl NodeRegistry {
         };
         let reading = [rounds, Task::spawn(readiness.run())];
         let registry = Self {
+            cluster_id: settings.identity.cluster.to_string().into(),
             settings,
             hub,
             access,
@@ -490,27 +493,32 @@ impl Registry for NodeRegistry {
     }
 
     fn status(&self) -> NodeStatus {
-        let raft = self.consensus.status();
+        let raft = self.consensus.progress();
         let has_cluster = self.consensus.hears_cluster();
-        let leader = self.consensus.leader().borrow().clone();
-        let leader = leader.filter(|_| has_cluster);
-        let last_contact = match &leader {
-            Some(leader) if leader.id == self.settings.identity.node => Some(Duration::ZERO),
+        let (is_leader, leader) = match &*self.consensus.leader().borrow() {
+            Some(leader) if has_cluster => {
+                (leader.id == self.settings.identity.node, NodeName::parse(&leader.name).ok())
+            }
+            Some(_) | None => (false, None),
+        };
+        let last_contact = if is_leader {
+            Some(Duration::ZERO)
+        } else {
             // A leader without a majority has no followers, and another server may lead since.
-            _ => self.consensus.majority_heard().or_else(|| self.consensus.leader_heard()),
+            self.consensus.majority_heard().or_else(|| self.consensus.leader_heard())
         };
         let state = self.hub.newest();
         let applied = self.consensus.applied().borrow().position.map_or(0, |position| position.index);
         NodeStatus {
             name: self.settings.name.clone(),
             node_id: self.settings.identity.node,
-            cluster_id: self.settings.identity.cluster.to_string().into(),
+            cluster_id: self.cluster_id.clone(),
             datacenter: self.settings.datacenter.clone(),
             role: match raft.role {
                 Role::Leader if !has_cluster => Role::Candidate,
                 role => role,
             },
-            leader: leader.and_then(|leader| NodeName::parse(&leader.name).ok()),
+            leader,
             last_contact,
             term: raft.term,
             // Raft updates its metrics a moment after an entry is applied.

@@ -68,14 +68,15 @@ impl Holders {
             Caller::Secret(Credential(text)) => text,
         };
         self.lookups.fetch_add(1, Ordering::Relaxed);
-        match find(StoredCredential::Token(hash_secret(&text))) {
+        let hash = hash_secret(&text);
+        match find(StoredCredential::Token(hash)) {
             // The parts of a JWT are separated by dots, which neither tokens nor grants contain.
             Err(Reason::UnknownCredential) if text.contains('.') => {
                 let identities = self.identities.get().ok_or(Reason::UnknownCredential)?;
                 identities.identify(governance, &text).map(without_grant)
             }
             Err(Reason::UnknownCredential) if text.len() >= GRANT_TEXT_BYTES_MIN => {
-                let grant = self.grants.verify(&text, governance)?;
+                let grant = self.grants.verify_hashed(&text, || hash.0, governance)?;
                 check_conditions(&grant, sender)?;
                 let life = || {
                     (

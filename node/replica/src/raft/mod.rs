@@ -211,6 +211,30 @@ pub struct RaftStatus {
     pub ended: Option<String>,
 }
 
+/// The fields of [`RaftStatus`] with these names.
+pub(crate) struct RaftProgress {
+    pub(crate) role: spine_registry::Role,
+    pub(crate) term: u64,
+    pub(crate) last_log: u64,
+    pub(crate) committed: u64,
+}
+
+impl RaftProgress {
+    fn of(metrics: &RaftMetrics<Types>) -> Self {
+        Self {
+            role: match metrics.state {
+                ServerState::Leader => spine_registry::Role::Leader,
+                ServerState::Follower => spine_registry::Role::Follower,
+                ServerState::Candidate => spine_registry::Role::Candidate,
+                ServerState::Learner | ServerState::Shutdown => spine_registry::Role::Learner,
+            },
+            term: metrics.current_term,
+            last_log: metrics.last_log_index.unwrap_or(0),
+            committed: metrics.local_committed.index().unwrap_or(0),
+        }
+    }
+}
+
 impl Consensus {
     /// Starts Raft on this node.
     ///
@@ -398,23 +422,23 @@ impl Consensus {
         // them.
         let metrics = metrics.borrow_watched();
         let members = &metrics.membership_config;
-        let role = match metrics.state {
-            ServerState::Leader => spine_registry::Role::Leader,
-            ServerState::Follower => spine_registry::Role::Follower,
-            ServerState::Candidate => spine_registry::Role::Candidate,
-            ServerState::Learner | ServerState::Shutdown => spine_registry::Role::Learner,
-        };
+        let RaftProgress { role, term, last_log, committed } = RaftProgress::of(&metrics);
         let peer = |id: u64| members.get_node(&id).cloned();
         RaftStatus {
             role,
             leader: metrics.current_leader.and_then(peer),
-            term: metrics.current_term,
-            last_log: metrics.last_log_index.unwrap_or(0),
-            committed: metrics.local_committed.index().unwrap_or(0),
+            term,
+            last_log,
+            committed,
             applied: metrics.last_applied.index().unwrap_or(0),
             voters: members.voter_ids().filter_map(|id| Some(members.get_node(&id)?.name.clone())).collect(),
             ended: metrics.running_state.as_ref().err().map(ToString::to_string),
         }
+    }
+
+    /// Returns the part of the status that needs no allocation. Most responses show some of it.
+    pub(crate) fn progress(&self) -> RaftProgress {
+        RaftProgress::of(&self.raft.metrics().borrow_watched())
     }
 
     /// Returns true if this node believes that it is the leader.
