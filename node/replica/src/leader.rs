@@ -37,9 +37,12 @@ use crate::{
 /// Longest time without an entry while any deadline exists. After a restart of all voters, cluster time
 /// continues from the last entry.
 pub const ENTRY_EVERY: Duration = Duration::from_secs(5);
-/// Interval at which entries are made while old versions of keys are being deleted. Each entry deletes some
-/// of them, so empty ones are made if there are no others.
+/// Longest time without an entry while old versions of keys are being deleted. Each entry deletes some of them, so
+/// empty ones are made if there are no others.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
+/// Pause before such an empty entry, as a multiple of the time that the last entry took. So the servers sweep for at most
+/// a third of their time, and one that is up to three times as slow as the leader keeps up.
+const SWEEP_PAUSE_FACTOR: u32 = 2;
 /// Longest time without an entry while a newer feature level waits. That wait is measured in cluster time,
 /// which continues from the last entry after a restart of all voters.
 const STAMP_EVERY: Duration = Duration::from_mins(10);
@@ -142,6 +145,8 @@ pub enum Duty {
 pub struct Duties {
     /// Time of the last entry.
     entry_made: Duration,
+    /// Time until the last entry was applied. `None` while any is in flight.
+    entry_took: Option<Duration>,
     /// Compaction of the keys' history.
     compaction: Compaction,
     /// Monotonic time and cluster time of the last pulse.
@@ -166,6 +171,7 @@ impl Duties {
     pub fn new(node: u64, policy: Policy, now: Duration) -> Self {
         Self {
             entry_made: now,
+            entry_took: None,
             compaction: Compaction::new(&policy, now),
             pulsed: None,
             search_at: Time(0),
@@ -186,6 +192,18 @@ impl Duties {
     /// Records that an entry was made.
     pub fn entry_made(&mut self, now: Duration) {
         self.entry_made = now;
+        self.entry_took = None;
+    }
+
+    /// Records that no entry is in flight any more.
+    pub(crate) fn entries_applied(&mut self, now: Duration) {
+        self.entry_took = Some(now.saturating_sub(self.entry_made));
+    }
+
+    /// Monotonic time from which an empty entry continues to delete old versions. `None` if there are none.
+    pub(crate) fn sweep_at(&self, state: &State) -> Option<Duration> {
+        let interval = self.entry_took.map_or(SWEEP_EVERY, |took| took * (1 + SWEEP_PAUSE_FACTOR));
+        (!state.kv().is_swept()).then(|| self.entry_made + interval.min(SWEEP_EVERY))
     }
 
     /// Records that a batch of renewals was applied.
@@ -213,7 +231,7 @@ impl Duties {
         }
         let since = view.now.saturating_sub(self.entry_made);
         let stamp = view.state.next_deadline().is_some() && since >= ENTRY_EVERY;
-        let sweep = !view.state.kv().is_swept() && since >= SWEEP_EVERY && !view.lags;
+        let sweep = self.sweep_at(view.state).is_some_and(|at| at <= view.now) && !view.lags;
         let wait = newer_level_waits(view.state) && since >= STAMP_EVERY;
         (stamp || sweep || wait).then_some(Duty::Stamp)
     }
@@ -587,6 +605,11 @@ mod tests {
         state.apply(&entry(vec![Request::internal(Command::Compact(floor))]));
         duties.entry_made(Duration::from_secs(1));
         assert_eq!(duties.due(view(&state, 1_049)), None);
+        for (applied, due) in [(1_004, 1_012), (1_030, 1_050)] {
+            duties.entries_applied(Duration::from_millis(applied));
+            assert_eq!(duties.due(view(&state, due - 1)), None);
+            assert_eq!(duties.due(view(&state, due)), Some(Duty::Stamp));
+        }
         let mut stamps = 0;
         let mut now = 1_050;
         while duties.due(view(&state, now)) == Some(Duty::Stamp) {

@@ -10,7 +10,10 @@ use spine_core::{
     Applied, Command, Entry, Index, Outcome, RenewalRequest, Renewed, Request, SessionId, Time, codec, limits,
 };
 use spine_registry::{Error, hub::Hub};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::sleep,
+};
 
 use super::{
     admission::{self, Admission, RestoreRoom},
@@ -189,11 +192,13 @@ impl LeaderWriter {
             }
             let has_room = self.has_room(&batcher);
             let is_idle = self.is_idle();
+            let sweep_in = self.time_until_sweep();
             tokio::select! {
                 biased;
                 Some(landed) = self.landed_entries.recv() => self.entry_landed(landed, &mut batcher),
                 changed = leader_watch.changed() => if changed.is_err() { return StopReason::Ended },
                 () = batcher.wait(has_room) => {}
+                () = sleep(sweep_in.unwrap_or_default()), if sweep_in.is_some() => {}
                 _ = turns.tick(), if !is_idle => {}
                 _ = idle_turns.tick(), if is_idle => {}
             }
@@ -206,6 +211,13 @@ impl LeaderWriter {
         let is_near = |deadline: Time| deadline.since(self.time.stamp()) <= (2 * IDLE_TURN_EVERY).into();
         let has_work = self.in_flight > 0 || self.time.is_extending() || !state.kv().is_swept();
         !has_work && !state.next_deadline().is_some_and(is_near)
+    }
+
+    /// Time until the next entry for a sweep is due. `None` if that time has passed: then something else holds the entry
+    /// up, and the next turn looks again.
+    fn time_until_sweep(&self) -> Option<Duration> {
+        let at = self.duties.sweep_at(&self.hub.newest())?;
+        at.checked_sub(self.clock.monotonic()).filter(|time| !time.is_zero())
     }
 
     /// Returns whether another entry with commands may be proposed now.
@@ -489,6 +501,8 @@ impl LeaderWriter {
         self.progressed_at = self.clock.monotonic();
         if landed.refused {
             batcher.pause(AGAIN_AFTER);
+        } else if self.in_flight == 0 {
+            self.duties.entries_applied(self.progressed_at);
         }
         match landed.kind {
             EntryKind::Other => {}
