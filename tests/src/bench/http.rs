@@ -6,15 +6,18 @@ use std::{
     net::SocketAddr,
 };
 
+use spine_node::world::net::Stream;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink},
     net::TcpStream,
 };
+use tokio_rustls::TlsConnector;
 
 /// Connection that stays open.
 pub(crate) struct Connection {
-    stream: BufReader<TcpStream>,
-    server: SocketAddr,
+    stream: BufReader<Box<dyn Stream>>,
+    /// Header lines that each request has.
+    headers: String,
     request: Vec<u8>,
     line: String,
 }
@@ -32,9 +35,17 @@ pub(crate) struct HttpResponse {
 
 impl Connection {
     pub(crate) async fn open(server: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect(server).await?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream: BufReader::new(stream), server, request: Vec::new(), line: String::new() })
+        Ok(Self::over(Box::new(socket(server).await?), format!("Host: {server}\r\n")))
+    }
+
+    /// Opens a connection with TLS, on which each request has the token.
+    pub(crate) async fn open_secure(server: SocketAddr, tls: &TlsConnector, token: &str) -> io::Result<Self> {
+        let stream = tls.connect(server.ip().into(), socket(server).await?).await?;
+        Ok(Self::over(Box::new(stream), format!("Host: {server}\r\nX-Consul-Token: {token}\r\n")))
+    }
+
+    fn over(stream: Box<dyn Stream>, headers: String) -> Self {
+        Self { stream: BufReader::new(stream), headers, request: Vec::new(), line: String::new() }
     }
 
     /// Sends a request, and reads its response to the end. Drops the body.
@@ -63,12 +74,10 @@ impl Connection {
     ) -> io::Result<HttpResponse> {
         use std::io::Write;
         self.request.clear();
-        let (server, length) = (self.server, body.len());
-        write!(
-            self.request,
-            "{method} {path} HTTP/1.1\r\nHost: {server}\r\nContent-Length: {length}\r\n\r\n{body}"
-        )?;
+        let (headers, length) = (&self.headers, body.len());
+        write!(self.request, "{method} {path} HTTP/1.1\r\n{headers}Content-Length: {length}\r\n\r\n{body}")?;
         self.stream.write_all(&self.request).await?;
+        self.stream.flush().await?;
         let mut answer = self.head().await?;
         if !answer.is_chunked {
             self.read_body(answer.length, received).await?;
@@ -131,4 +140,10 @@ impl Connection {
             }
         }
     }
+}
+
+async fn socket(server: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(server).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }

@@ -5,9 +5,15 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::Path,
     process::Command,
+    sync::Arc,
 };
 
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
 use spine_tests::spine_process::binary;
+use tokio_rustls::TlsConnector;
 
 use crate::{BenchResult, server::output_of};
 
@@ -31,6 +37,19 @@ impl Keys {
 
     pub(crate) fn path(&self, file: &str) -> String {
         format!("{}/{file}", self.0)
+    }
+
+    /// TLS of a client that trusts the CA, and asks for this protocol.
+    pub(crate) fn connector(&self, protocol: &str) -> BenchResult<TlsConnector> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(self.path("ca.pem"))?)?;
+        let mut config =
+            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(roots)
+                .with_no_client_auth();
+        config.alpn_protocols = vec![protocol.into()];
+        Ok(Arc::new(config).into())
     }
 
     /// Options of `spine serve` for all these files, and for TLS between the servers. The caller chooses the

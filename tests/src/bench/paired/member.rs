@@ -14,7 +14,13 @@ pub(crate) struct Member<'a> {
 }
 
 impl Member<'_> {
-    pub(crate) fn configure_spine(&self, command: &mut Command, http: SocketAddr, governance: &'static str) {
+    /// Adds the arguments of Spine's server, and returns the address of its native API.
+    pub(crate) fn configure_spine(
+        &self,
+        command: &mut Command,
+        http: SocketAddr,
+        governance: &'static str,
+    ) -> SocketAddr {
         let settings = ServerSettings {
             peer: self.peers[self.at],
             peers: Peers::Founders(self.founders("")),
@@ -22,6 +28,7 @@ impl Member<'_> {
             ..ServerSettings::new(&format!("n{}", self.at), self.data, http, free_address())
         };
         command.arg("serve").args(settings.arguments());
+        settings.grpc
     }
 
     /// List for `--initial-cluster`, with `scheme` before each address.

@@ -3,13 +3,7 @@
 use futures::future::try_join_all;
 use spine_tests::{cluster::SERVERS, spine_process::free_address};
 
-use super::{
-    NAME,
-    calls::{Instance, connect},
-    cluster::Cluster,
-    dns::Resolver,
-    reads::CLIENTS,
-};
+use super::{NAME, calls::Instance, cluster::Cluster, dns::Resolver, reads::CLIENTS};
 use crate::{
     BenchResult,
     paired::{
@@ -35,8 +29,8 @@ pub(crate) async fn dns(step: &mut Step<'_>) -> BenchResult {
     let join = https.map(|address| format!("https://{address}")).join(",");
     let of_agent = [format!("--join={join}"), format!("--tls-ca={}", keys.path("ca.pem"))];
     let clusters = both(step.programs(), async |program| {
-        let mut cluster = Cluster::start_with(plan, program, SERVERS, of_server).await?;
-        let writers = connect(&cluster.processes, 0..plan.clients(CLIENTS)).await?;
+        let mut cluster = Cluster::start_with(step, program, SERVERS, of_server).await?;
+        let writers = cluster.connections(0..plan.clients(CLIENTS)).await?;
         let registrations = turn::each_once(writers, 0..SERVICES * INSTANCES, async |connection, number| {
             Instance { service: number % SERVICES, node: number / SERVICES, version: 0 }
                 .register(connection)

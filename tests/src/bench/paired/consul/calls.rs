@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::{
     BenchResult,
     http::Connection,
-    paired::{ensure, loads::OPENED_AT_ONCE, processes::Processes},
+    paired::{ensure, loads::OPENED_AT_ONCE},
 };
 
 /// Instance in the catalog, with a passing check. A node has at most one instance of each service.
@@ -59,13 +59,13 @@ pub(crate) fn check_items(path: &str, text: &str, count: usize) -> BenchResult {
     ensure(found == Some(count), || format!("{path} has {found:?} items in place of {count}"))
 }
 
-/// Opens a connection to each of these servers. A range spreads them over all servers.
-pub(crate) async fn connect(
-    processes: &Processes,
+/// Opens a connection to each of these servers, a few at a time.
+pub(crate) async fn open_all(
     servers: impl Iterator<Item = usize>,
+    open: impl AsyncFn(usize) -> BenchResult<Connection>,
 ) -> BenchResult<Vec<Connection>> {
     let connections = stream::iter(servers).map(async |at| {
-        let mut connection = Connection::open(processes.address(at)).await?;
+        let mut connection = open(at).await?;
         // Any response shows that the server has accepted the connection, so that its backlog can't overflow.
         connection.call("GET", "/v1/status/leader", "").await?;
         Ok(connection)

@@ -7,15 +7,15 @@ use spine_tests::{cluster::SERVERS, spine_process::free_address};
 
 use super::{
     NAME,
-    calls::{get_items, put},
+    calls::{get_items, open_all, put},
+    credentials::Credentials,
 };
 use crate::{
     BenchResult,
     http::Connection,
     paired::{
         member::Member,
-        options::Program,
-        plan::Plan,
+        options::{Column, Program},
         processes::Processes,
         step::{Step, both},
     },
@@ -30,38 +30,48 @@ pub(crate) struct Cluster {
     peers: Vec<SocketAddr>,
     /// Addresses of Consul's gossip.
     gossip: Vec<SocketAddr>,
+    credentials: Option<Credentials>,
 }
 
 impl Cluster {
     /// Starts the clusters of both sides.
     pub(crate) async fn pair(step: &Step<'_>) -> BenchResult<[Self; 2]> {
-        both(step.programs(), async |program| Self::start(step.plan, program, SERVERS).await).await
+        both(step.programs(), async |program| Self::start(step, program, SERVERS).await).await
     }
 
     /// Starts the servers, and waits until each has taken a write and is in the catalog.
-    pub(crate) async fn start(plan: &Plan, program: &Program, servers: usize) -> BenchResult<Self> {
-        Self::start_with(plan, program, servers, |_| Vec::new()).await
+    pub(crate) async fn start(step: &Step<'_>, program: &Program, servers: usize) -> BenchResult<Self> {
+        Self::start_with(step, program, servers, |_| Vec::new()).await
     }
 
     /// The same, with further options for each server of Spine.
     pub(crate) async fn start_with(
-        plan: &Plan,
+        step: &Step<'_>,
         program: &Program,
         servers: usize,
         options: impl Fn(usize) -> Vec<String>,
     ) -> BenchResult<Self> {
         let [peers, gossip, dns] = [(); 3].map(|()| (0..servers).map(|_| free_address()).collect::<Vec<_>>());
-        let mut cluster =
-            Self { processes: Processes::new(plan)?, is_consul: program.is_consul(), dns, peers, gossip };
+        let processes = Processes::new(step.plan)?;
+        let credentials = (step.column == Column::Production)
+            .then(|| Credentials::new(processes.directory()))
+            .transpose()?;
+        let mut cluster = Self { processes, is_consul: program.is_consul(), dns, peers, gossip, credentials };
         for at in 0..servers {
             let (mut command, http, data) = (program.command(), free_address(), cluster.processes.data(at));
             if cluster.is_consul {
                 cluster.configure_consul(&mut command, at, &data, http)?;
             } else {
-                Member { at, peers: &cluster.peers, data: &data }.configure_spine(&mut command, http, "open");
-                command.args(["--dns-addr", &cluster.dns[at].to_string()]).args(options(at));
+                cluster.configure_spine(&mut command, at, &data, http);
+                command.args(options(at));
             }
             cluster.processes.add(command, http)?;
+        }
+        if let Some(credentials) = &cluster.credentials {
+            let server = cluster.processes.address(0);
+            let serves = async || put(&mut credentials.management(server).await?, "/v1/kv/ready", "").await;
+            cluster.processes.retry(0, serves).await?;
+            credentials.create_token(server).await?;
         }
         for at in 0..servers {
             let serves = async || {
@@ -76,6 +86,17 @@ impl Cluster {
         Ok(cluster)
     }
 
+    fn configure_spine(&self, command: &mut Command, at: usize, data: &Path, http: SocketAddr) {
+        let member = Member { at, peers: &self.peers, data };
+        if let Some(credentials) = &self.credentials {
+            member.configure_spine(command, free_address(), "all");
+            credentials.configure_spine(command, http);
+        } else {
+            member.configure_spine(command, http, "open");
+        }
+        command.args(["--dns-addr", &self.dns[at].to_string()]);
+    }
+
     fn configure_consul(
         &self,
         command: &mut Command,
@@ -84,7 +105,7 @@ impl Cluster {
         http: SocketAddr,
     ) -> BenchResult {
         let gossip = &self.gossip;
-        let settings = json!({
+        let mut settings = json!({
             "server": true,
             "node_name": format!("n{at}"),
             "data_dir": data,
@@ -108,6 +129,9 @@ impl Cluster {
             // All clients have one address. Spine has no such limits by default.
             "limits": {"http_max_conns_per_client": 100_000, "rpc_max_conns_per_client": 100_000},
         });
+        if let Some(credentials) = &self.credentials {
+            credentials.configure_consul(&mut settings);
+        }
         let file = data.with_extension("json");
         fs::write(&file, settings.to_string())?;
         command.args(["agent", "-config-file"]).arg(file);
@@ -142,7 +166,19 @@ impl Cluster {
 
     /// Opens a connection to the server `at`, modulo the number of servers.
     pub(crate) async fn connection(&self, at: usize) -> BenchResult<Connection> {
-        Ok(Connection::open(self.processes.address(at)).await?)
+        let server = self.processes.address(at);
+        match &self.credentials {
+            Some(credentials) => credentials.connection(server).await,
+            None => Ok(Connection::open(server).await?),
+        }
+    }
+
+    /// Opens a connection to each of these servers. A range spreads them over all servers.
+    pub(crate) async fn connections(
+        &self,
+        servers: impl Iterator<Item = usize>,
+    ) -> BenchResult<Vec<Connection>> {
+        open_all(servers, async |at| self.connection(at).await).await
     }
 
     /// Waits for a leader, and returns its index.

@@ -3,6 +3,7 @@
 mod agents;
 mod calls;
 mod cluster;
+mod credentials;
 mod dns;
 mod others;
 mod reads;
@@ -14,9 +15,9 @@ pub(crate) const NAME: &str = "Consul";
 
 pub(crate) const PARTS: &[Part] = &[
     Part::new("idle", |step| Box::pin(reads::idle(step))),
-    Part::new("queries", |step| Box::pin(reads::queries(step))),
+    Part::new("queries", |step| Box::pin(reads::queries(step))).also_in_production(),
     Part::new("agent-dns", |step| Box::pin(agents::dns(step))),
-    Part::new("writes", |step| Box::pin(writes::beside_consul(step))),
+    Part::new("writes", |step| Box::pin(writes::beside_consul(step))).also_in_production(),
     Part::new("sled-log", |step| Box::pin(writes::beside_sled_log(step))),
     Part::new("previous-release", |step| Box::pin(writes::beside_previous_release(step))),
     Part::new("large-catalog", |step| Box::pin(reads::large_catalog(step))),

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    calls::{Instance, connect, send},
+    calls::{Instance, open_all, send},
     cluster::Cluster,
 };
 use crate::{
@@ -51,7 +51,9 @@ struct Agent {
 impl Agent {
     /// Connects the clients of one side, and registers their instances.
     async fn all<'a>(processes: &'a Processes, api: Api, plan: &Plan) -> BenchResult<Clients<'a, Self>> {
-        let connections = connect(processes, 0..plan.clients(CLIENTS)).await?;
+        let connections =
+            open_all(0..plan.clients(CLIENTS), async |at| Ok(Connection::open(processes.address(at)).await?))
+                .await?;
         let agents = connections.into_iter().enumerate().map(async |(at, connection)| {
             let mut agent = Self { api, connection, first_instance: at * OWN_INSTANCES, renewals: 0 };
             for _ in 0..OWN_INSTANCES {
@@ -122,7 +124,7 @@ fn body_of(response: &str) -> &str {
 
 pub(crate) async fn beside_do_nothing(step: &mut Step<'_>) -> BenchResult {
     let (plan, peer) = (step.plan, do_nothing::NAME);
-    let spine = Cluster::start(plan, &step.options.spine, SERVERS).await?.processes;
+    let spine = Cluster::start(step, &step.options.spine, SERVERS).await?.processes;
     let limit = do_nothing::start(plan).await?;
     for number in 0..QUERIED_INSTANCES {
         let body = Instance { service: 0, node: number, version: 0 }.registration();
@@ -157,7 +159,7 @@ pub(crate) async fn beside_rnacos(step: &mut Step<'_>) -> BenchResult {
         return Ok(());
     };
     let plan = step.plan;
-    let spine = Cluster::start(plan, &step.options.spine, 1).await?.processes;
+    let spine = Cluster::start(step, &step.options.spine, 1).await?.processes;
     let rnacos = start_rnacos(program, plan).await?;
     let mut sides =
         [Agent::all(&spine, Api::Consul, plan).await?, Agent::all(&rnacos, Api::Nacos, plan).await?];

@@ -10,7 +10,7 @@ use spine_tests::cluster::SERVERS;
 
 use super::{
     NAME,
-    calls::{Instance, check_items, connect, get_items},
+    calls::{Instance, check_items, get_items},
     cluster::Cluster,
     dns::Resolver,
 };
@@ -23,6 +23,7 @@ use crate::{
         figure::{Figure, Target},
         idle::{self, IdleTargets},
         loads::load_name,
+        options::Column,
         plan::Plan,
         step::{LONG_TURN_WITHIN, Step, both},
         turn::{self, Clients, Targets, within},
@@ -62,7 +63,7 @@ impl Catalog {
         let mut memory = [vec![], vec![]];
         for (side, cluster) in clusters.iter().enumerate() {
             let leader = std::iter::repeat_n(cluster.leader().await?, plan.clients(256));
-            let clients = connect(&cluster.processes, leader).await?;
+            let clients = cluster.connections(leader).await?;
             let registrations = turn::each_once(clients, 0..self.size(), async |connection, number| {
                 self.instance(number, 0).register(connection).await
             });
@@ -119,12 +120,18 @@ pub(crate) async fn queries(step: &mut Step<'_>) -> BenchResult {
             items: catalog.services + 1,
             clients: 1,
             is_changing: false,
+            is_unique: false,
             targets: Targets::NONE,
         },
+        Query { is_unique: true, ..Query::health("uncached health query", "", CLIENTS, catalog) },
         Query { is_changing: true, ..Query::health("health query during changes", "", CLIENTS, catalog) },
     ];
     for load in loads {
         load.run(step, clusters, catalog).await?;
+    }
+    if step.column == Column::Production {
+        // DNS has neither TLS nor tokens, and the handshakes of 10,000 connections would take most of the run.
+        return Ok(());
     }
 
     let sides = both(clusters.each_ref(), async |cluster| {
@@ -150,6 +157,8 @@ struct Query {
     clients: usize,
     /// True if the catalog changes meanwhile.
     is_changing: bool,
+    /// True if each query has a parameter of its own. Both sides ignore it, but Spine's cache of responses doesn't.
+    is_unique: bool,
     targets: Targets,
 }
 
@@ -170,6 +179,7 @@ impl Query {
             items: catalog.instances,
             clients,
             is_changing: false,
+            is_unique: false,
             targets: Targets::NONE,
         }
     }
@@ -185,7 +195,8 @@ impl Query {
         step.alternate(&self.name, NAME, sides, async |Side { clients, lengths, changers, changes }| {
             let queries = clients.turn(plan.turn, self.targets, async |connection, number| {
                 let at = number % self.paths.len();
-                self.ask(connection, &self.paths[at], lengths[at]).await
+                let unique = self.is_unique.then(|| format!("{}&query={number}", self.paths[at]));
+                self.ask(connection, unique.as_ref().unwrap_or(&self.paths[at]), lengths[at]).await
             });
             Ok(tokio::try_join!(queries, catalog.change_for(changed_for, changers, changes))?.0)
         })
@@ -195,12 +206,12 @@ impl Query {
     /// Opens the connections, and decodes one response for each path.
     async fn prepare<'a>(&self, cluster: &'a Cluster, plan: &Plan) -> BenchResult<Side<'a>> {
         let (processes, leader) = (&cluster.processes, cluster.leader().await?);
-        let mut connections = connect(processes, (leader..).take(plan.clients(self.clients))).await?;
+        let mut connections = cluster.connections((leader..).take(plan.clients(self.clients))).await?;
         let mut lengths = Vec::new();
         for path in &self.paths {
             lengths.push(get_items(&mut connections[0], path, self.items).await?.len() as u64);
         }
-        let changers = connect(processes, 0..if self.is_changing { CHANGERS } else { 0 }).await?;
+        let changers = cluster.connections(0..if self.is_changing { CHANGERS } else { 0 }).await?;
         processes.await_idle().await;
         Ok(Side { clients: Clients::new(processes, connections), lengths, changers, changes: Cell::new(0) })
     }
@@ -217,7 +228,7 @@ impl Query {
 /// Lets blocking queries wait, and measures the time from the start of a change to the last response.
 async fn wake(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let (processes, mut writer) = (&cluster.processes, cluster.connection(cluster.leader().await?).await?);
-    let mut connections = connect(processes, 0..plan.clients(BLOCKING_QUERIES)).await?;
+    let mut connections = cluster.connections(0..plan.clients(BLOCKING_QUERIES)).await?;
     let health = health_path(0, "");
     let index = writer.call("GET", &health, "").await?.index;
     let changed = Instance { service: 0, node: 0, version: index };

@@ -7,7 +7,7 @@ use spine_tests::cluster::SERVERS;
 
 use super::{
     NAME,
-    calls::{Instance, connect, get_items, put},
+    calls::{Instance, get_items, put},
     cluster::Cluster,
     reads::CLIENTS,
 };
@@ -46,7 +46,7 @@ pub(crate) async fn beside_previous_release(step: &mut Step<'_>) -> BenchResult 
 
 /// Measures Spine beside `program`, which the rows call `peer`.
 async fn measure(step: &mut Step<'_>, peer: &str, program: &Program) -> BenchResult {
-    let start = async |program| Cluster::start(step.plan, program, SERVERS).await;
+    let start = async |program| Cluster::start(step, program, SERVERS).await;
     let clusters = &both([&step.options.spine, program], start).await?;
     let value = &"v".repeat(VALUE_BYTES);
     let put = async |connection: &mut Connection, number: usize| {
@@ -80,7 +80,7 @@ async fn run(
 ) -> BenchResult {
     let plan = step.plan;
     let sides = both(clusters.each_ref(), async |cluster| {
-        let connections = connect(&cluster.processes, 0..plan.clients(CLIENTS)).await?;
+        let connections = cluster.connections(0..plan.clients(CLIENTS)).await?;
         Ok((cluster, Clients::new(&cluster.processes, connections)))
     })
     .await?;

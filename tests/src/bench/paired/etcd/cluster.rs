@@ -41,6 +41,8 @@ pub(crate) struct Cluster {
     pub(crate) is_etcd: bool,
     /// Addresses of Spine's HTTP API. Empty for other programs.
     pub(crate) http: Vec<SocketAddr>,
+    /// Addresses of Spine's native API. Empty for other programs.
+    native: Vec<SocketAddr>,
     credentials: Option<Credentials>,
 }
 
@@ -95,9 +97,9 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn configure_spine(&self, command: &mut Command, member: &Member<'_>, client: SocketAddr) {
+    fn configure_spine(&mut self, command: &mut Command, member: &Member<'_>, client: SocketAddr) {
         let governance = if self.credentials.is_some() { "writes" } else { "open" };
-        member.configure_spine(command, self.http[member.at], governance);
+        self.native.push(member.configure_spine(command, self.http[member.at], governance));
         command.args(["--etcd-addr", &client.to_string()]);
         if let Some(credentials) = &self.credentials {
             credentials.configure_spine(command);
@@ -152,6 +154,14 @@ impl Cluster {
     /// Opens a connection to the server `at`, modulo the number of servers.
     pub(crate) async fn channel(&self, at: usize, user: User) -> BenchResult<Channel> {
         self.open(at, self.credentials.as_ref().and_then(|credentials| credentials.token(user))).await
+    }
+
+    /// Opens a client's connection to the native API of the server `at`, modulo the number of servers.
+    pub(crate) async fn native_channel(&self, at: usize) -> BenchResult<Channel> {
+        let credentials = self.credentials.as_ref();
+        let token = credentials.and_then(|credentials| credentials.token(User::Client));
+        let channel = Channel::open(self.native[at % SERVERS], credentials.map(|it| &it.tls), token).await?;
+        Ok(channel.with_token_in(http::header::AUTHORIZATION))
     }
 
     /// Opens a client's connection to each of these servers, and uses it once. A range spreads them over all
@@ -241,7 +251,7 @@ impl Cluster {
 
 impl From<Processes> for Cluster {
     fn from(processes: Processes) -> Self {
-        Self { processes, is_etcd: false, http: Vec::new(), credentials: None }
+        Self { processes, is_etcd: false, http: Vec::new(), native: Vec::new(), credentials: None }
     }
 }
 

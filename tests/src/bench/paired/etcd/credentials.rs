@@ -1,13 +1,9 @@
 //! Certificates and tokens of the production column. On both sides, the clients may only read and write
 //! `bench/`.
 
-use std::{cell::RefCell, path::Path, process::Command, sync::Arc};
+use std::{cell::RefCell, path::Path, process::Command};
 
 use http::HeaderValue;
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject},
-};
 use spine_etcd_proto::{
     authpb::{Permission, permission},
     etcdserverpb::{
@@ -57,15 +53,7 @@ impl Credentials {
     /// Makes the keys. There are no tokens yet.
     pub(crate) fn new(directory: &Path) -> BenchResult<Self> {
         let keys = Keys::create(directory)?;
-        let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(keys.path("ca.pem"))?)?;
-        let mut config =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
-        config.alpn_protocols = vec![b"h2".into()];
-        Ok(Self { keys, tls: Arc::new(config).into(), tokens: RefCell::default() })
+        Ok(Self { tls: keys.connector("h2")?, keys, tokens: RefCell::default() })
     }
 
     pub(crate) fn token(&self, user: User) -> Option<HeaderValue> {
@@ -82,7 +70,7 @@ impl Credentials {
     }
 
     pub(crate) fn configure_spine(&self, command: &mut Command) {
-        command.args(["--etcd-tls", "require"]).args(self.keys.server_options());
+        command.args(["--etcd-tls", "require", "--grpc-tls", "require"]).args(self.keys.server_options());
     }
 
     pub(crate) fn configure_etcd(&self, command: &mut Command) {

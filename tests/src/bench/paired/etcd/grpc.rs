@@ -39,6 +39,7 @@ pub(crate) struct Channel {
     scheme: Scheme,
     authority: Authority,
     token: Option<HeaderValue>,
+    token_header: HeaderName,
 }
 
 impl Channel {
@@ -53,7 +54,14 @@ impl Channel {
             Some(tls) => (handshake(tls.connect(server.ip().into(), socket).await?).await?, Scheme::HTTPS),
             None => (handshake(socket).await?, Scheme::HTTP),
         };
-        Ok(Self { sender, driver, scheme, authority: server.to_string().parse()?, token })
+        let token_header = HeaderName::from_static("token");
+        Ok(Self { sender, driver, scheme, authority: server.to_string().parse()?, token, token_header })
+    }
+
+    /// Sends the token in another header than etcd's.
+    pub(crate) fn with_token_in(mut self, header: HeaderName) -> Self {
+        self.token_header = header;
+        self
     }
 
     /// Makes a unary call that must succeed.
@@ -86,7 +94,7 @@ impl Channel {
             .header(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
             .header(header::TE, HeaderValue::from_static("trailers"));
         if let Some(token) = &self.token {
-            head = head.header(HeaderName::from_static("token"), token);
+            head = head.header(&self.token_header, token);
         }
         let mut sender = self.sender.clone().ready().await?;
         let (head, requests) = sender.send_request(head.body(())?, false)?;

@@ -5,6 +5,7 @@ use spine_etcd_proto::etcdserverpb::{
     compare::{CompareTarget, TargetUnion},
     request_op::Request,
 };
+use spine_tests::cluster::SERVERS;
 
 use super::{
     NAME,
@@ -29,8 +30,8 @@ pub(crate) const PUT: &str = "put";
 pub(crate) const LINEARIZABLE: &str = "linearizable range";
 /// Number of keys that puts write in turn. Without a bound, the faster side would have more keys.
 const WRITTEN_KEYS: usize = 100_000;
-const READ_KEYS: usize = 1_000;
-const READ: KeySet = KeySet("read");
+pub(crate) const READ_KEYS: usize = 1_000;
+pub(crate) const READ: KeySet = KeySet("read");
 
 /// Clients and connections of a load.
 pub(crate) struct Load {
@@ -62,6 +63,12 @@ impl Load {
             only_leader: false,
             targets,
         }
+    }
+
+    /// Load like that of Kubernetes: many calls at once, on one connection to each server.
+    fn on_few_connections(operation: &str) -> Self {
+        let operation = format!("{operation} on {SERVERS} connections");
+        Self { connections: SERVERS, ..Self::new(&operation, 100, Targets::NONE) }
     }
 
     pub(crate) async fn run(
@@ -124,6 +131,7 @@ pub(crate) async fn puts(step: &mut Step<'_>) -> BenchResult {
             )
         },
         Load::new(PUT, 1000, Targets::throughput(2.0)),
+        Load::on_few_connections(PUT),
     ];
     for load in loads {
         load.run(step, [spine, etcd], put_in_turn).await?;
@@ -170,7 +178,8 @@ pub(crate) async fn ranges(step: &mut Step<'_>) -> BenchResult {
             load.run(step, clusters.each_ref(), get).await?;
         }
     }
-    Ok(())
+    let get = async |client: &mut Client<'_>, number| client.channel.get(READ, number % keys, false).await;
+    Load::on_few_connections(LINEARIZABLE).run(step, clusters.each_ref(), get).await
 }
 
 pub(crate) async fn txns(step: &mut Step<'_>) -> BenchResult {

@@ -9,6 +9,7 @@ pub(crate) mod grpc;
 mod keys;
 pub(crate) mod kv;
 mod leases;
+mod native;
 mod reports;
 mod state;
 mod steady_puts;
@@ -31,6 +32,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part::new("idle", |step| Box::pin(state::idle(step))),
     Part::new("puts", |step| Box::pin(kv::puts(step))).also_in_production(),
     Part::new("ranges", |step| Box::pin(kv::ranges(step))).also_in_production(),
+    Part::new("native", |step| Box::pin(native::measure(step))).also_in_production(),
     Part::new("txns", |step| Box::pin(kv::txns(step))).also_in_production(),
     Part::new("watches", |step| Box::pin(watches::events(step))).also_in_production(),
     Part::new("idle-watchers", |step| {
