@@ -5,6 +5,7 @@ pub mod binary;
 mod licences;
 pub mod release;
 mod sbom;
+mod training;
 
 use std::{
     fs::{self, Permissions},

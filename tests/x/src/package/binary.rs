@@ -9,7 +9,7 @@ use std::{
     process::Command,
 };
 
-use super::{PROGRAM, copy, output};
+use super::{PROGRAM, copy, output, training::record_profile};
 use crate::cargo::cargo;
 
 /// Arguments with which rustc links a static, stripped program. It must run in the root of the repository.
@@ -34,11 +34,44 @@ pub fn provide(root: &Path, target: &Path, prebuilt: Option<&Path>, destination:
 
 /// Builds the binary below the target directory, and returns its path.
 fn build(root: &Path, target: &Path) -> io::Result<PathBuf> {
-    let mut cargo = cargo();
-    // Without the rest of the workspace, the binary gets no features that only tests ask for.
-    cargo.args(["rustc", "--release", "--locked", PACKAGE, "--bin=spine"]);
-    output(cargo.arg("--").args(LINK_ARGUMENTS).current_dir(root))?;
-    Ok(target.join("release/spine"))
+    let build = Build { root, target, toolchain: Toolchain::of(root)? };
+    let profile = record_profile(&build)?;
+    build.run(&[&format!("-Cprofile-use={}", profile.display())], LINK_ARGUMENTS)
+}
+
+/// Builds of the binary in the profile `packaged`.
+pub(super) struct Build<'a> {
+    pub(super) root: &'a Path,
+    pub(super) target: &'a Path,
+    pub(super) toolchain: Toolchain,
+}
+
+impl Build<'_> {
+    /// Builds with `flags` for all crates and `last` for the program alone, and returns its path.
+    pub(super) fn run(&self, flags: &[&str], last: &[&str]) -> io::Result<PathBuf> {
+        let host = &self.toolchain.host;
+        let mut cargo = cargo();
+        // Without the rest of the workspace, the binary gets no features that only tests ask for.
+        cargo.args(["rustc", "--profile=packaged", "--locked", PACKAGE, "--bin=spine"]);
+        // With a target, build scripts and macros don't get the flags.
+        cargo.args(["--target", host, "--config", &format!("build.rustflags={flags:?}")]);
+        output(cargo.arg("--").args(last).current_dir(self.root))?;
+        Ok(self.target.join(host).join("packaged/spine"))
+    }
+}
+
+/// The pinned compiler.
+pub(super) struct Toolchain {
+    pub(super) sysroot: PathBuf,
+    /// Name of this machine's target.
+    pub(super) host: String,
+}
+
+impl Toolchain {
+    fn of(root: &Path) -> io::Result<Self> {
+        let print = |what| output(Command::new("rustc").args(["--print", what]).current_dir(root));
+        Ok(Self { sysroot: print("sysroot")?.into(), host: print("host-tuple")? })
+    }
 }
 
 /// Checks that a program is static and stripped.
