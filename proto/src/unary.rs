@@ -55,7 +55,7 @@ pub(crate) trait AnyMessage: Send + Sync {
     /// Length of its encoding.
     fn length(&self) -> usize;
 
-    /// Appends its encoding. Only one type of buffer is offered, because each is compiled for all messages.
+    /// Appends its encoding. Each type of buffer would be compiled for all messages, so tonic's gets a copy.
     fn append_to(&self, bytes: &mut Vec<u8>);
 }
 

@@ -77,11 +77,8 @@ impl Api {
     /// but only if they were registered at feature level 9.
     fn check_not_defined(&self, cx: &Context, update: &InstanceUpdate) -> Result<(), Error> {
         let InstanceUpdate { node, id, ignores_agent, .. } = update;
-        let host = self
-            .settings
-            .host
-            .as_ref()
-            .filter(|_| !ignores_agent && node.folded() == self.name.clone().folded());
+        let host =
+            self.settings.host.as_ref().filter(|_| !ignores_agent && node.folded() == self.name.folded());
         let Some(service) = host.and_then(|host| host.defined_service(id)) else { return Ok(()) };
         self.registry.newest_view(cx).require(Need::named(
             Access::Write,

@@ -11,6 +11,7 @@ use std::{
 
 use axum::{Router, body::Body, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
+use spine_proto::ReceivedMessage;
 use tonic::{codegen::Service, server::NamedService, service::Routes};
 
 use super::{Api, feed::FOLLOW, leader, unread};
@@ -74,7 +75,12 @@ impl Services {
             // Boxed, so that the usual call isn't larger for these.
             None if path == FOLLOW => Box::pin(route(self.feed.clone(), request)).await,
             None => {
-                Box::pin(unread::guard(&self.api, request, |request| route(self.more.clone(), request))).await
+                let handle = |mut request: Request| {
+                    // These services have limits of their own, which only the library knows.
+                    request.extensions_mut().remove::<ReceivedMessage>();
+                    route(self.more.clone(), request)
+                };
+                Box::pin(unread::guard(&self.api, request, handle)).await
             }
         }
     }

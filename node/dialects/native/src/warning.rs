@@ -42,7 +42,7 @@ impl Api {
     pub(crate) fn registration_warning(&self, cx: &Context, registration: &Registration) -> Option<String> {
         let register = &registration.register;
         // Heartbeats on the server's own node cost no read.
-        let new = register.service.as_ref().filter(|_| register.node != self.name.clone())?;
+        let new = register.service.as_ref().filter(|_| register.node != self.name)?;
         let stored = self.registry.newest_view(cx).ask(&ReplacedBy(registration)).ok()?.value;
         let old = &stored.instance.as_ref().filter(|_| stored.is_on_host)?.service;
         let is_adopted = old.enable_tag_override

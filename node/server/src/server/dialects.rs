@@ -42,7 +42,7 @@ pub(super) fn routers(
         consul: port_service(Either::Left(consul), handles, &requests),
         grpc: handles.traced(grpc_router(node, native.clone(), handles, &requests)),
         native: port_service(Either::Right(Either::Right(native.clone())), handles, &requests),
-        native_services: native,
+        native_table: native,
         etcd: port_service(Either::Right(Either::Left(etcd)), handles, &requests),
     }
 }

@@ -37,9 +37,10 @@ pub(super) struct ReadyRouters {
     /// The part of `http` below `/v1/`.
     pub(super) consul: PortService,
     pub(super) grpc: Router,
-    /// The part of `grpc` for which `native_services` has a service.
+    /// The part of `grpc` for which `native_table` has a service.
     pub(super) native: PortService,
-    pub(super) native_services: NativeService,
+    /// Only asked for its paths. It lacks the limits and metrics of `native`.
+    pub(super) native_table: NativeService,
     pub(super) etcd: PortService,
     pub(super) metrics: Router,
 }
@@ -63,7 +64,7 @@ impl PortRouters {
             .grpc()
             .route_service("/spine.v1.Enrollment/Describe", enrollment.service());
         self.port(starting, |ready, path| {
-            if ready.native_services.has_service_for(path) {
+            if ready.native_table.has_service_for(path) {
                 ready.native.clone()
             } else {
                 Either::Left(ready.grpc.clone())

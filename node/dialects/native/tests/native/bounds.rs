@@ -42,6 +42,30 @@ async fn call(served: &TestServer, method: &'static str, message: v1::PutRequest
 }
 
 #[tokio::test]
+async fn a_further_service_keeps_its_own_limit() {
+    use v1::relay_server::{Relay, RelayServer};
+
+    struct Silent;
+    #[tonic::async_trait]
+    impl Relay for Silent {
+        async fn ask_server(
+            &self,
+            _: Request<v1::AskServerRequest>,
+        ) -> Result<tonic::Response<v1::AskServerResponse>, Status> {
+            Ok(tonic::Response::new(v1::AskServerResponse::default()))
+        }
+    }
+    let more = Routes::new(RelayServer::new(Silent).max_decoding_message_size(100));
+    let registry = Arc::new(ScriptedRegistry::new().await);
+    let routes = spine_native::services_with(registry, spine_native::Settings::default(), more);
+    let mut client = v1::relay_client::RelayClient::new(routes);
+    let request = |bytes| v1::AskServerRequest { server: "n".repeat(bytes), ..Default::default() };
+    client.ask_server(request(98)).await.unwrap();
+    let status = client.ask_server(request(99)).await.unwrap_err();
+    assert_eq!(status.metadata().get("spine-code").unwrap(), "message_too_large", "{status}");
+}
+
+#[tokio::test]
 async fn each_service_limits_the_size_of_messages() {
     let served = TestServer::start().await;
     for method in [
