@@ -40,8 +40,8 @@ pub const ENTRY_EVERY: Duration = Duration::from_secs(5);
 /// Longest time without an entry while old versions of keys are being deleted. Each entry deletes some of them, so
 /// empty ones are made if there are no others.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
-/// Pause before such an empty entry, as a multiple of the time that the last entry took. So the servers sweep for at most
-/// a third of their time, and one that is up to three times as slow as the leader keeps up.
+/// Time from the application of one such empty entry to the next one, as a multiple of the time that it took. So fast
+/// servers sweep for a third of their time, and a follower that is three times as slow as the leader keeps up.
 const SWEEP_PAUSE_FACTOR: u32 = 2;
 /// Longest time without an entry while a newer feature level waits. That wait is measured in cluster time,
 /// which continues from the last entry after a restart of all voters.
@@ -145,8 +145,8 @@ pub enum Duty {
 pub struct Duties {
     /// Time of the last entry.
     entry_made: Duration,
-    /// Time until the last entry was applied. `None` while any is in flight.
-    entry_took: Option<Duration>,
+    /// End of the pause after the last empty entry. `None` until that is applied.
+    sweep_paused_until: Option<Duration>,
     /// Compaction of the keys' history.
     compaction: Compaction,
     /// Monotonic time and cluster time of the last pulse.
@@ -171,7 +171,7 @@ impl Duties {
     pub fn new(node: u64, policy: Policy, now: Duration) -> Self {
         Self {
             entry_made: now,
-            entry_took: None,
+            sweep_paused_until: Some(now),
             compaction: Compaction::new(&policy, now),
             pulsed: None,
             search_at: Time(0),
@@ -192,18 +192,17 @@ impl Duties {
     /// Records that an entry was made.
     pub fn entry_made(&mut self, now: Duration) {
         self.entry_made = now;
-        self.entry_took = None;
     }
 
-    /// Records that no entry is in flight any more.
-    pub(crate) fn entries_applied(&mut self, now: Duration) {
-        self.entry_took = Some(now.saturating_sub(self.entry_made));
+    /// Records that the entry of a [`Duty::Stamp`] was applied.
+    pub(crate) fn stamp_applied(&mut self, made: Duration, now: Duration) {
+        self.sweep_paused_until = Some(now + now.saturating_sub(made) * SWEEP_PAUSE_FACTOR);
     }
 
     /// Monotonic time from which an empty entry continues to delete old versions. `None` if there are none.
     pub(crate) fn sweep_at(&self, state: &State) -> Option<Duration> {
-        let interval = self.entry_took.map_or(SWEEP_EVERY, |took| took * (1 + SWEEP_PAUSE_FACTOR));
-        (!state.kv().is_swept()).then(|| self.entry_made + interval.min(SWEEP_EVERY))
+        let latest = self.entry_made + SWEEP_EVERY;
+        (!state.kv().is_swept()).then(|| self.sweep_paused_until.map_or(latest, |end| end.min(latest)))
     }
 
     /// Records that a batch of renewals was applied.
@@ -233,7 +232,10 @@ impl Duties {
         let stamp = view.state.next_deadline().is_some() && since >= ENTRY_EVERY;
         let sweep = self.sweep_at(view.state).is_some_and(|at| at <= view.now) && !view.lags;
         let wait = newer_level_waits(view.state) && since >= STAMP_EVERY;
-        (stamp || sweep || wait).then_some(Duty::Stamp)
+        (stamp || sweep || wait).then(|| {
+            self.sweep_paused_until = None;
+            Duty::Stamp
+        })
     }
 
     fn command(&mut self, view: View<'_>) -> Option<Command> {
@@ -603,15 +605,22 @@ mod tests {
         assert_eq!(duties.due(view(&state, 1_000)), None);
         let entry = |requests| Entry { time: Time(0), wall: WallTime(0), requests };
         state.apply(&entry(vec![Request::internal(Command::Compact(floor))]));
-        duties.entry_made(Duration::from_secs(1));
-        assert_eq!(duties.due(view(&state, 1_049)), None);
-        for (applied, due) in [(1_004, 1_012), (1_030, 1_050)] {
-            duties.entries_applied(Duration::from_millis(applied));
+        let assert_due_at = |duties: &mut Duties, due| {
             assert_eq!(duties.due(view(&state, due - 1)), None);
             assert_eq!(duties.due(view(&state, due)), Some(Duty::Stamp));
-        }
+            duties.entry_made(Duration::from_millis(due));
+        };
+        let at = Duration::from_millis;
+        // The pause follows the last empty entry, whatever clients write meanwhile.
+        duties.stamp_applied(at(890), at(900));
+        duties.entry_made(at(910));
+        assert_due_at(&mut duties, 920);
+        // Distant servers have several entries in flight.
+        assert_due_at(&mut duties, 970);
+        duties.stamp_applied(at(920), at(1_000));
+        assert_due_at(&mut duties, 1_020);
         let mut stamps = 0;
-        let mut now = 1_050;
+        let mut now = 1_070;
         while duties.due(view(&state, now)) == Some(Duty::Stamp) {
             state.apply(&entry(Vec::new()));
             duties.entry_made(Duration::from_millis(now));

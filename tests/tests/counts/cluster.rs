@@ -145,6 +145,7 @@ impl Cluster {
             r#"
             name = "{name}"
             data-dir = {data:?}
+            memory-limit = "1GiB"
             initial-cluster = {founders:?}
             peer-addr = "0.0.0.0:{PEER_PORT}"
             grpc-addr = "0.0.0.0:{native}"

@@ -1,5 +1,5 @@
-//! Costs of each kind of request, as counts that don't depend on the machine's speed. The test fails if one is 5 %
-//! above that in `golden.txt`. `UPDATE_GOLDENFILES=1` rewrites the file; give the reason for a rise in the commit.
+//! Costs of each kind of request, as counts that don't depend on the machine's speed. The test fails if one differs by
+//! 5 % from that in `golden.txt`. `UPDATE_GOLDENFILES=1` rewrites the file; give the reason for a rise in the commit.
 //!
 //! Three whole servers and one client run in a simulation, on one thread. The client sends one request in each *slot*
 //! of simulated time. A count is that of all servers in the cheapest slot, less that of the cheapest slot without a
@@ -37,7 +37,9 @@ const COUNTED_SLOTS: usize = 9;
 const SETTLING: Duration = Duration::from_secs(2);
 
 #[test]
-fn no_request_costs_more_than_the_golden_file_allows() {
+fn each_request_costs_what_the_golden_file_says() {
+    let is_repeatable = cfg!(tokio_unstable);
+    assert!(is_repeatable, "the simulation repeats only with `--cfg tokio_unstable`; add that to RUSTFLAGS");
     let rows = [Security::Open, Security::Secure].map(|security| Cluster::simulate(security, measure));
     golden::compare_or_update(&rows.concat());
 }

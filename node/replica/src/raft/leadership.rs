@@ -262,7 +262,8 @@ impl Consensus {
         if metrics.state != ServerState::Leader {
             return None;
         }
-        if metrics.membership_config.voter_ids().all(|id| id == self.node) {
+        // Not `voter_ids`, which allocates.
+        if metrics.membership_config.get_joint_config().iter().flatten().all(|id| *id == self.node) {
             return Some(Duration::ZERO);
         }
         metrics.last_quorum_acked.as_ref().map(|acked| acked.elapsed())

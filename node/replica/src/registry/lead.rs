@@ -63,8 +63,10 @@ enum EntryKind {
     /// Renewals by the leader during an overload.
     HostExtensions,
     Duty,
-    /// A timestamp alone, or the opening of a session.
-    Other,
+    /// A timestamp alone, made at this monotonic time.
+    Stamp(Duration),
+    /// The opening of a session.
+    Session,
 }
 
 /// An entry that is no longer in flight.
@@ -184,6 +186,7 @@ impl LeaderWriter {
             batcher.queue.take_returned();
             self.send_renewals(&mut batcher).await;
             self.send_commands(&mut batcher, numbering).await;
+            let before_duties = self.clock.monotonic();
             self.do_duties(&mut batcher).await;
             self.send_extensions(&batcher).await;
             self.send_host_extensions(&batcher).await;
@@ -192,7 +195,7 @@ impl LeaderWriter {
             }
             let has_room = self.has_room(&batcher);
             let is_idle = self.is_idle();
-            let sweep_in = self.time_until_sweep();
+            let sweep_in = self.time_until_sweep(before_duties);
             tokio::select! {
                 biased;
                 Some(landed) = self.landed_entries.recv() => self.entry_landed(landed, &mut batcher),
@@ -213,11 +216,11 @@ impl LeaderWriter {
         !has_work && !state.next_deadline().is_some_and(is_near)
     }
 
-    /// Time until the next entry for a sweep is due. `None` if that time has passed: then something else holds the entry
-    /// up, and the next turn looks again.
-    fn time_until_sweep(&self) -> Option<Duration> {
-        let at = self.duties.sweep_at(&self.hub.newest())?;
-        at.checked_sub(self.clock.monotonic()).filter(|time| !time.is_zero())
+    /// Time until the next entry for a sweep is due. `None` if it was due before the duties were done: then something
+    /// else holds it up, and the next turn looks again.
+    fn time_until_sweep(&self, before_duties: Duration) -> Option<Duration> {
+        let at = self.duties.sweep_at(&self.hub.newest()).filter(|at| *at > before_duties)?;
+        Some(at.saturating_sub(self.clock.monotonic()))
     }
 
     /// Returns whether another entry with commands may be proposed now.
@@ -291,7 +294,7 @@ impl LeaderWriter {
         let (sender, opening) = oneshot::channel();
         self.opening = Some(opening);
         let open = Request::internal(Command::OpenSession);
-        self.propose(EntryKind::Other, vec![open], |result, _| {
+        self.propose(EntryKind::Session, vec![open], |result, _| {
             let applied = result.ok().and_then(|mut applied| applied.pop());
             if let Some(Ok(id)) = applied.and_then(numbers::opened) {
                 // A session that is no longer awaited expires by itself.
@@ -447,7 +450,7 @@ impl LeaderWriter {
         if requests.first().is_some_and(|request| matches!(request.command, Command::Pulse)) {
             self.send_all_renewals(batcher).await;
         }
-        let kind = if requests.is_empty() { EntryKind::Other } else { EntryKind::Duty };
+        let kind = if requests.is_empty() { EntryKind::Stamp(now) } else { EntryKind::Duty };
         self.propose(kind, requests, |result, requests| match result {
             Ok(applied) => {
                 for (request, Applied { index, result }) in requests.iter().zip(applied) {
@@ -501,11 +504,10 @@ impl LeaderWriter {
         self.progressed_at = self.clock.monotonic();
         if landed.refused {
             batcher.pause(AGAIN_AFTER);
-        } else if self.in_flight == 0 {
-            self.duties.entries_applied(self.progressed_at);
         }
         match landed.kind {
-            EntryKind::Other => {}
+            EntryKind::Session => {}
+            EntryKind::Stamp(made) => self.duties.stamp_applied(made, self.progressed_at),
             EntryKind::Commands(sent) => batcher.commands_landed(sent, landed.refused),
             EntryKind::Renewals(count) => {
                 batcher.renewals_landed(count);
