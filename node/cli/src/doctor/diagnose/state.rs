@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_client::proto as v1;
+use spine_registry::internal::shell;
 
 use super::{ClusterFacts, Diagnosis, Finding, size};
 use crate::doctor::finding::Verdict;
@@ -130,7 +131,7 @@ pub(super) fn outages(facts: &ClusterFacts) -> Vec<Finding> {
             CHECK,
             "",
             format!("{service} is down: its checks fail"),
-            format!("spine service list {service}"),
+            shell::spine("service list", &[service], &[]),
         )),
         _ => None,
     };
