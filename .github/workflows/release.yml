@@ -12,7 +12,7 @@ jobs:
   build:
     name: ${{ matrix.architecture }}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:

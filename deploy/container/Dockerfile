@@ -1,5 +1,7 @@
 # From the root of the repository: docker build --file deploy/container/Dockerfile --tag spine .
 FROM docker.io/library/rust:1.95-slim AS build
+# The build runs benchmarks to record a profile, and one of them needs `ss`.
+RUN apt-get update && apt-get install --yes --no-install-recommends iproute2
 WORKDIR /src
 COPY . .
 RUN cargo x package image

@@ -9,7 +9,10 @@ use std::{
     process::Command,
 };
 
-use super::{PROGRAM, copy, output, training::record_profile};
+use super::{
+    PROGRAM, copy, output,
+    training::{IGNORE_MISMATCH, record_profile},
+};
 use crate::cargo::cargo;
 
 /// Arguments with which rustc links a static, stripped program. It must run in the root of the repository.
@@ -36,7 +39,10 @@ pub fn provide(root: &Path, target: &Path, prebuilt: Option<&Path>, destination:
 fn build(root: &Path, target: &Path) -> io::Result<PathBuf> {
     let build = Build { root, target, toolchain: Toolchain::of(root)? };
     let profile = record_profile(&build)?;
-    build.run(&[&format!("-Cprofile-use={}", profile.display())], LINK_ARGUMENTS)
+    build.run(
+        &[&format!("-Cprofile-use={}", profile.display())],
+        &[LINK_ARGUMENTS, &[IGNORE_MISMATCH]].concat(),
+    )
 }
 
 /// Builds of the binary in the profile `packaged`.

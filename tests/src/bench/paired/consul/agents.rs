@@ -23,12 +23,13 @@ const INSTANCES: usize = 10;
 pub(crate) async fn dns(step: &mut Step<'_>) -> BenchResult {
     // Spine's agent has a copy of the services only over TLS.
     let (plan, place) = (step.plan, tempfile::tempdir()?);
-    let (keys, https) = (Keys::create(place.path())?, [(); SERVERS].map(|()| free_address()));
+    let keys = Keys::create(place.path())?;
     let tls = keys.options(&[("--tls-cert", "server.pem"), ("--tls-key", "server.key")]);
-    let of_server = |at: usize| [&tls[..], &[format!("--https-addr={}", https[at])]].concat();
-    let join = https.map(|address| format!("https://{address}")).join(",");
-    let of_agent = [format!("--join={join}"), format!("--tls-ca={}", keys.path("ca.pem"))];
     let clusters = both(step.programs(), async |program| {
+        let https = [(); SERVERS].map(|()| free_address());
+        let of_server = |at: usize| [&tls[..], &[format!("--https-addr={}", https[at])]].concat();
+        let join = https.map(|address| format!("https://{address}")).join(",");
+        let of_agent = [format!("--join={join}"), format!("--tls-ca={}", keys.path("ca.pem"))];
         let mut cluster = Cluster::start_with(step, program, SERVERS, of_server).await?;
         let writers = cluster.connections(0..plan.clients(CLIENTS)).await?;
         let registrations = turn::each_once(writers, 0..SERVICES * INSTANCES, async |connection, number| {
