@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     PROGRAM, copy, output,
-    training::{IGNORE_MISMATCH, record_profile},
+    training::{IGNORE_MISMATCH, WITHOUT_VALUES, record_profile},
 };
 use crate::cargo::cargo;
 
@@ -40,7 +40,7 @@ fn build(root: &Path, target: &Path) -> io::Result<PathBuf> {
     let build = Build { root, target, toolchain: Toolchain::of(root)? };
     let profile = record_profile(&build)?;
     build.run(
-        &[&format!("-Cprofile-use={}", profile.display())],
+        &[&format!("-Cprofile-use={}", profile.display()), WITHOUT_VALUES],
         &[LINK_ARGUMENTS, &[IGNORE_MISMATCH]].concat(),
     )
 }

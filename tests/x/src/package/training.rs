@@ -16,10 +16,10 @@ use super::{
 };
 use crate::cargo::cargo;
 
-/// Flags for a program that counts in a mapped file, because the benchmarks end their servers with `SIGKILL`. Such a
-/// file can't hold the targets of indirect calls.
-const COUNTING: [&str; 3] =
-    ["-Cprofile-generate", "-Cllvm-args=-runtime-counter-relocation", "-Cllvm-args=-disable-vp"];
+/// Flags for a program that counts in a mapped file, because the benchmarks end their servers with `SIGKILL`.
+const COUNTING: [&str; 3] = ["-Cprofile-generate", "-Cllvm-args=-runtime-counter-relocation", WITHOUT_VALUES];
+/// Flag of both builds. A mapped file can't hold values, such as the targets of indirect calls.
+pub(super) const WITHOUT_VALUES: &str = "-Cllvm-args=-disable-vp";
 /// Arguments that make the last step of that build short. The counters are placed before it.
 const QUICK_LINK: [&str; 2] = ["-Clto=thin", "-Copt-level=0"];
 /// Argument for the last step of the final build. The program's own crate was counted without optimization, so its counts
