@@ -69,7 +69,10 @@ impl Cluster {
         }
         if let Some(credentials) = &cluster.credentials {
             let server = cluster.processes.address(0);
-            let serves = async || put(&mut credentials.management(server).await?, "/v1/kv/ready", "").await;
+            // Consul answers writes a moment before it takes policies.
+            let serves = async || {
+                Ok(credentials.management(server).await?.must("GET", "/v1/acl/policies", "").await?)
+            };
             cluster.processes.retry(0, serves).await?;
             credentials.create_token(server).await?;
         }
