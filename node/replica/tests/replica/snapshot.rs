@@ -376,11 +376,14 @@ async fn entries_beyond_the_read_ahead_are_applied_all_the_same() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_whose_only_checkpoint_is_damaged_is_refused_and_gets_the_state_anew() {
     let mut cluster = Cluster::start_with(|settings| settings.log_kept_for_members = 0).await;
-    let (_, away) = leave_behind(&mut cluster).await;
+    let (leader, away) = leave_behind(&mut cluster).await;
+    let last_purged = cluster.node(leader).log_begins() - 1;
     cluster.revive(away).await;
     cluster.until_state(away, |state| state.bytes() > 15 << 20).await;
     cluster.until_equal(&[0, 1, 2]).await;
     assert_eq!(cluster.installed(away), 1);
+    // The purge follows the installation. Without it, the server could continue from its old checkpoint.
+    cluster.until_purged(away, last_purged - 1).await;
     cluster.halt(away).await;
     rot(&newest_checkpoint(cluster.directory(away)));
 
