@@ -66,12 +66,16 @@ def repeat(registration: Registration) -> Operation[None]:
         raise
     # A registration could overwrite a drain that arrives just before it, so it is sent only if something is missing.
     is_whole = False
-    if listed is not None and (listed.get("Meta") or {}).get("url") == registration.url:
-        body.update({part: listed[part] for part in ("Weights", "Meta", "Tags") if part in listed})
-        # Another registration may have replaced the TTL check.
+    if _has_url(listed, registration.url):
         with suppress(SpineError):
             is_whole = yield from _report(body)
+        if not is_whole:
+            # Another registration may have replaced the TTL check since the instance was read.
+            with suppress(SpineError):
+                listed = (yield from _listed(body["ID"])) or listed
     if not is_whole:
+        if listed is not None and _has_url(listed, registration.url):
+            body.update({part: listed[part] for part in ("Weights", "Meta", "Tags") if part in listed})
         (yield _put("/v1/agent/service/register", body)).done()
         yield from _report(body)
     with suppress(SpineError):
@@ -84,7 +88,7 @@ def _leave(registration: Registration) -> Operation[None]:
     if registration.id:
         with suppress(SpineError):
             listed = yield from _changing(_listed(id), timeout=_KEY_TIMEOUT)
-            if listed is not None and (listed.get("Meta") or {}).get("url") != registration.url:
+            if listed is not None and not _has_url(listed, registration.url):
                 # A successor at another URL has taken the ID.
                 return
     answer = yield Request("PUT", "/v1/agent/service/deregister/" + quote(id, safe=""), is_idempotent=True)
@@ -179,6 +183,10 @@ def _listed(id: str) -> Operation[dict[str, Any] | None]:
     answer = yield Request("GET", "/v1/agent/service/" + quote(id, safe=""))
     listed = answer.json() if answer.status == 200 else None
     return listed if isinstance(listed, dict) else None
+
+
+def _has_url(listed: dict[str, Any] | None, url: str) -> bool:
+    return listed is not None and (listed.get("Meta") or {}).get("url") == url
 
 
 def _report(body: dict[str, Any]) -> Operation[bool]:
