@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import random
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Union
@@ -14,6 +16,7 @@ import hms_spine
 
 from . import bridge
 from .registry import Registry
+from .wait import until
 
 #: Client for threads, or the one for asyncio with blocking calls. Both have the same methods.
 AnySpine = Union[hms_spine.Spine, bridge.Spine]
@@ -59,6 +62,21 @@ def own_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     # For the files of groups.
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
+
+
+@pytest.fixture(autouse=True)
+def threads_end_with_their_test() -> Iterator[None]:
+    """Waits for the client's threads. One that goes on would write into the log that the next test reads."""
+    yield
+
+    def have_ended() -> bool:
+        if not any(thread.name.startswith("hms_spine") for thread in threading.enumerate()):
+            return True
+        # The thread of a dropped resolver ends once that is collected.
+        gc.collect()
+        return False
+
+    until(have_ended)
 
 
 @pytest.fixture(autouse=True)
