@@ -1,6 +1,7 @@
 //! Runs stages, prints their output and counts their tests.
 
 use std::{
+    collections::VecDeque,
     ffi::OsString,
     io::{self, BufRead, BufReader, Read},
     process::{Command, Stdio},
@@ -9,6 +10,9 @@ use std::{
 };
 
 use crate::{cpu, tally::Tally};
+
+/// Number of a failed stage's last lines that follow the closing table. Readers of a long log see only its end.
+const REPEATED_LINES: usize = 60;
 
 /// One step of a command: a program to run, and the expected result.
 pub(crate) struct Stage {
@@ -140,6 +144,7 @@ struct Outcome {
     tally: Tally,
     cpu_time: Option<Duration>,
     trouble: Option<String>,
+    last_lines: VecDeque<String>,
 }
 
 /// Runs every stage, also after an earlier one has failed, so that one run shows everything that is wrong.
@@ -154,16 +159,26 @@ pub(crate) fn all(plan: Plan) -> Tally {
         format!("{:>9.1} {cpu_time:>12}", took.as_secs_f64())
     };
     println!("\n{:44} {:>8} {:>8} {:>9} {:>12}", "stage", "passed", "failed", "seconds", "CPU seconds");
-    for StageResult { name, took, outcome } in ended {
+    for StageResult { name, took, outcome } in &ended {
         let Tally { passed, failed } = outcome.tally;
-        println!("{name:44} {passed:>8} {failed:>8} {}", times(took, outcome.cpu_time));
+        println!("{name:44} {passed:>8} {failed:>8} {}", times(*took, outcome.cpu_time));
         if let Some(trouble) = &outcome.trouble {
             println!("    {trouble}");
         }
         total += outcome.tally;
     }
     println!("{:62} {}\n", "whole run", times(start.elapsed(), cpu::own_time()));
+    print!("{}", failures(&ended));
     total
+}
+
+/// Ends of the output of the stages that failed.
+fn failures(ended: &[StageResult]) -> String {
+    let failed = ended.iter().filter(|stage| !stage.outcome.tally.is_green());
+    let lines = failed.flat_map(|StageResult { name, outcome, .. }| {
+        outcome.last_lines.iter().map(move |line| [name, " failed | ", line, "\n"].concat())
+    });
+    lines.collect()
 }
 
 /// Runs a stage. Each line of its output begins with `prefix`.
@@ -191,12 +206,17 @@ fn watch(mut program: Command, counts_tests: bool, prefix: &str) -> Result<Outco
     let output = child.stdout.take().expect("stdout was asked for as a pipe just above");
     let errors = child.stderr.take();
     let mut tally = Tally::default();
+    let mut last_lines = VecDeque::new();
     let passed_on = thread::scope(|scope| {
         scope.spawn(|| errors.map(|errors| pass_on(errors, prefix, |_| {})));
         pass_on(output, prefix, |line| {
             if counts_tests {
                 tally += Tally::of_line(line);
             }
+            if last_lines.len() == REPEATED_LINES {
+                last_lines.pop_front();
+            }
+            last_lines.push_back(line.to_owned());
         })
     });
     passed_on.map_err(|error| format!("{named}: its output broke off: {error}"))?;
@@ -209,7 +229,7 @@ fn watch(mut program: Command, counts_tests: bool, prefix: &str) -> Result<Outco
     } else {
         None
     };
-    Ok(Outcome { tally, cpu_time, trouble })
+    Ok(Outcome { tally, cpu_time, trouble, last_lines })
 }
 
 /// Prints each line after `prefix`, and passes it to `see`.
@@ -284,6 +304,15 @@ mod tests {
             Stage::prepared_tests("lacks a privilege", || Err("needs root".to_owned())),
         ]);
         assert_eq!(total, Tally { passed: 0, failed: 5 });
+    }
+
+    #[test]
+    fn the_last_lines_of_a_failed_stage_are_repeated() {
+        let stages =
+            vec![Stage::tool("ok", shell("echo fine")), Stage::tool("long", shell("seq 100; exit 1"))];
+        let repeated = super::failures(&Plan::from(stages).run(true));
+        let lines: Vec<_> = repeated.lines().collect();
+        assert_eq!((lines.len(), lines[0], lines[59]), (60, "long failed | 41", "long failed | 100"));
     }
 
     #[test]
