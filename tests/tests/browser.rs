@@ -23,6 +23,11 @@ fn an_operator_makes_each_repair() {
 }
 
 #[test]
+fn only_the_user_of_spine_ui_gets_its_rights() {
+    run("command.test.js", &compat::node_modules("browser", &source()));
+}
+
+#[test]
 fn people_log_in_at_an_oidc_provider() {
     let modules = compat::node_modules("browser", &source());
     // `spine login` has a fixed port.

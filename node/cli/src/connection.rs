@@ -9,7 +9,7 @@ use std::{path::PathBuf, time::Duration};
 
 use spine_client::{Builder, Client, Context, Error, TlsFiles, read_token_file};
 
-pub(crate) use self::member::MemberClient;
+pub(crate) use self::{member::MemberClient, options::HEADING};
 use crate::{
     Streams, context,
     exit::{Failure, is_starting, tls_error},

@@ -5,9 +5,10 @@
 
 use std::fmt::Write;
 
-use clap::{Arg, Command};
+use clap::{Arg, Args, Command};
+use spine_server::config::Options;
 
-use crate::print;
+use crate::{Connection, connection, print};
 
 /// Width of the help in columns, also in a pipe and on a wider terminal.
 const WIDTH: usize = 80;
@@ -22,10 +23,14 @@ const FIRST_STEPS: [&str; 4] = [
     "spine service register --help    # options and examples of a command",
 ];
 
+/// Commands that take all settings of `spine serve`, and the settings that their help still shows.
+const SERVER_COMMANDS: [&str; 4] = ["dev", "init", "join", "restore"];
+const SHOWN_SETTINGS: [&str; 2] = ["name", "data_dir"];
+
 /// Commands by task. The help lists those that are missing here under "Other".
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Run a server or an agent", &["dev", "init", "join", "serve", "move", "agent"]),
-    ("Find out what is wrong", &["overview", "doctor", "audit", "health", "debug"]),
+    ("Find out what is wrong", &["overview", "ui", "doctor", "audit", "health", "debug"]),
     ("Services", &["service", "nodes", "maint", "query", "link", "sync"]),
     ("Keys, locks and secrets", &["kv", "watch", "lock", "lease", "secret"]),
     ("Service mesh", &["connect", "split", "rollout", "intention", "config", "gateway", "ca"]),
@@ -62,6 +67,60 @@ pub fn arrange(program: Command) -> Command {
         .help_template(template)
         .max_term_width(WIDTH)
         .mut_subcommands(|command| arrange_command(command, &name))
+}
+
+/// Hides the options that many commands share, and says where they are explained. The manual pages keep them.
+pub fn without_shared_options(program: Command) -> Command {
+    let topic = Connection::augment_args(Command::new("connection"))
+        .about(
+            "Options of all commands that ask a cluster. A flag overrides its variable, and that the context",
+        )
+        .override_usage("spine <COMMAND> [OPTIONS]")
+        .arg_required_else_help(true)
+        .hide(true)
+        .mut_args(without_noise);
+    let shown = topic.get_arguments().filter(|argument| !argument.is_hide_set());
+    let flags: Vec<_> = shown.filter_map(|argument| Some(format!("--{}", argument.get_long()?))).collect();
+    let note = format!("{}. `spine help connection` explains them.", flags.join(", "));
+    let program = program.mut_subcommands(|command| without_connection(command, &note, false));
+    SERVER_COMMANDS
+        .iter()
+        .fold(program, |program, name| program.mut_subcommand(name, without_settings))
+        .subcommand(topic)
+}
+
+/// `inherits` is true if a command above has the options, which are global.
+fn without_connection(command: Command, note: &str, inherits: bool) -> Command {
+    let is_shared = |argument: &Arg| argument.get_help_heading() == Some(connection::HEADING);
+    let has_them = inherits || command.get_arguments().any(is_shared);
+    let command = command
+        .mut_args(|argument| if is_shared(&argument) { argument.hide(true) } else { argument })
+        .mut_subcommands(|subcommand| without_connection(subcommand, note, has_them));
+    if has_them { with_section(command, connection::HEADING, note) } else { command }
+}
+
+fn without_settings(command: Command) -> Command {
+    let settings = Options::augment_args(Command::new("serve"));
+    let is_setting =
+        |argument: &Arg| settings.get_arguments().any(|setting| setting.get_id() == argument.get_id());
+    let command = command.mut_args(|argument| match argument.get_id().as_str() {
+        id if SHOWN_SETTINGS.contains(&id) => argument.help_heading(None),
+        _ if is_setting(&argument) => argument.hide(true),
+        _ => argument,
+    });
+    with_section(
+        command,
+        "Further settings",
+        "Ports, TLS, limits and the rest: `spine serve --help` explains them.",
+    )
+}
+
+/// Adds a section behind the options, and before the notes and examples.
+fn with_section(command: Command, heading: &str, text: &str) -> Command {
+    let header = *command.get_styles().get_header();
+    let rest = command.get_after_help().map(|text| format!("\n\n{}", text.ansi())).unwrap_or_default();
+    let text = print::wrap(text, WIDTH - 2).join("\n  ");
+    command.after_help(format!("{header}{heading}:{header:#}\n  {text}{rest}"))
 }
 
 fn arrange_command(command: Command, parent: &str) -> Command {

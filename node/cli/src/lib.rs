@@ -61,6 +61,7 @@ mod snapshot;
 mod split;
 mod sync;
 mod tls;
+mod ui;
 mod upgrade;
 mod used_credentials;
 mod validate;
@@ -148,6 +149,8 @@ pub enum ClientCommand {
     Governance(governance::Governance),
     /// Show what is failing, since when, and what changed last
     Overview(overview::Overview),
+    /// Serve the web UI on this machine, with your credential
+    Ui(ui::Ui),
     /// Check a cluster for problems and say how to solve them
     Doctor(doctor::Doctor),
     /// Check definition files or a server's configuration file
@@ -343,6 +346,7 @@ async fn dispatch(
         ClientCommand::Health(health) => health.run(streams).await,
         ClientCommand::Governance(governance) => governance.run(streams).await,
         ClientCommand::Overview(overview) => overview.run(streams).await,
+        ClientCommand::Ui(ui) => ui.run(streams).await,
         ClientCommand::Doctor(doctor) => doctor.run(streams).await,
         ClientCommand::Validate(validate) => validate.run(streams),
         ClientCommand::Debug(debug) => debug.run(streams).await,

@@ -32,7 +32,7 @@ const TAKE_NOTHING_AWAY: &str = "app, audit, audit verify, auth-method list, aut
     mirror status, nodes, overview, policy list, policy show, query list, query show, role list, role show, seal \
     status, secret get, secret list, secret put, secret rotate, service history, service list, service resolve, \
     snapshot export, snapshot inspect, snapshot restore, snapshot save, sync kubernetes, sync status, tls init, tls \
-    status, token list, token show, upgrade status, validate, version, watch, whoami";
+    status, token list, token show, ui, upgrade status, validate, version, watch, whoami";
 
 fn commands(command: &Command, path: &str, all: &mut Vec<(String, bool)>) {
     if !command.is_subcommand_required_set() {

@@ -54,6 +54,16 @@ fn callers_find_the_copy_until_it_is_too_old() {
                 site.until_printed(machine, &command, text);
             }
         }
+        for (page, text) in [
+            ("dc1/services", r#"href="/ui/dc1/../west/services">west<"#),
+            ("west/services", r#"/west/services/api/instances">api<"#),
+            ("west/services/api/instances", "10.2.0.1:80"),
+            ("west/services/db", "There is no such service"),
+            ("west/kv/", "There is no such page"),
+            ("north/services", "There is no such page"),
+        ] {
+            site.says(0, EAST, &format!("curl -s localhost:8500/ui/{page}"), text);
+        }
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../client/python/src");
         let python = |call: &str| {
             let program =
@@ -85,6 +95,7 @@ fn callers_find_the_copy_until_it_is_too_old() {
             );
             site.says(0, machine, &format!("{DIG} db.service.west.consul"), "SERVFAIL");
         }
+        site.says(0, EAST, "curl -s localhost:8500/ui/west/services | grep notice", "west");
         wait::until_true("the resolver knows", WITHIN, || resolver.problem().is_some());
         site.says(0, EAST, "spine doctor || true", "west is unavailable");
         site.says(0, EAST, "curl -s localhost:8500/metrics", r#"spine_link_readable{link="west"} 0"#);

@@ -36,7 +36,7 @@ const OURS: &[(&str, &str)] = &[
     ("kubernetes", "core file net client"),
     (
         "cli",
-        "core file model registry proto storage grant identity client replica server consul native xds mirror kubernetes",
+        "core file net model registry proto storage grant identity client replica server consul native ui xds mirror kubernetes",
     ),
     ("api", "core registry consul dns native ui"),
     ("node", "core api client storage replica server agent cli"),

@@ -14,7 +14,7 @@ use crate::duration;
 
 /// Heading of these options in the help. Each names it, because clap would pass a heading of the structure on
 /// to the options that follow it.
-const HEADING: &str = "Connection";
+pub(crate) const HEADING: &str = "Connection";
 
 /// Data directory of the container image. The image names a context in it, which only some servers write.
 const IMAGE_DATA_DIR: &str = "/var/lib/spine";

@@ -28,6 +28,7 @@ const COOKIE_BYTES_MAX: usize = 4_096;
 pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
     let form = || pages::of(visit, None);
     let page = match &visit.path {
+        PagePath::Login | PagePath::Logout if !visit.can_log_in() => pages::credentials::login(visit),
         PagePath::Login => match check_login(visit) {
             Ok(cookie) => {
                 return Ok(([(header::SET_COOKIE, cookie)], go_to(visit, &known_page(visit.field("next"))))

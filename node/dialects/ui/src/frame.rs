@@ -54,6 +54,7 @@ static SECTIONS: [Section; 9] = [
 struct Document<'a> {
     page: &'a Page,
     visit: &'a Visit,
+    root: String,
     base: String,
     section: PagePath,
     tabs: Vec<(&'static str, PagePath, bool)>,
@@ -69,6 +70,8 @@ enum Account {
     Anonymous(String),
     /// Name of the credential's holder.
     Named(String),
+    /// The same for the credential of `spine ui`, which has no logout.
+    Fixed(String),
 }
 
 impl Page {
@@ -76,6 +79,7 @@ impl Page {
         let document = Document {
             page: self,
             visit,
+            root: visit.root(),
             base: visit.base(),
             section: visit.path.section(),
             tabs: if self.is_login || visit.path.before_form().is_some() {
@@ -109,7 +113,11 @@ impl Document<'_> {
 
     /// Section whose changes update the page. A service's timeline has the same kinds as the overview.
     fn followed(&self) -> &PagePath {
-        if matches!(self.visit.path, PagePath::Service(_)) { &PagePath::Overview } else { &self.section }
+        match &self.visit.path {
+            PagePath::Service(_) => &PagePath::Overview,
+            linked @ (PagePath::LinkedServices(_) | PagePath::LinkedService(..)) => linked,
+            _ => &self.section,
+        }
     }
 
     /// Text in the search field of the header.
@@ -136,8 +144,9 @@ impl Document<'_> {
 fn account(page: &Page, visit: &Visit) -> Account {
     let is_open = visit.ask(&GovernanceStatus).is_ok_and(|status| status.settings.mode == Mode::Open);
     if visit.view.context().credential.is_some() {
-        Account::Named(visit.view.sender_name().unwrap_or_else(|| "invalid credential".to_owned()))
-    } else if is_open || page.is_login {
+        let name = visit.view.sender_name().unwrap_or_else(|| "invalid credential".to_owned());
+        if visit.can_log_in() { Account::Named(name) } else { Account::Fixed(name) }
+    } else if is_open || page.is_login || !visit.can_log_in() {
         Account::Needless
     } else {
         Account::Anonymous(format!("login?next={}", path::encode(visit.filtered_address())))

@@ -26,6 +26,8 @@ mod condition;
 mod diff;
 mod frame;
 mod graph;
+#[doc(hidden)]
+pub mod internal;
 pub mod limits;
 mod live;
 mod oidc;
@@ -100,7 +102,10 @@ pub fn router(registry: Arc<dyn Registry>) -> Router {
 pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>) -> Router {
     let rendering = Turns::new(RENDERED_AT_ONCE, 0).counted_in(registry.workload());
     Router::new()
-        .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
+        .route(
+            "/ui",
+            get(async |headers: HeaderMap| Redirect::permanent(&internal::root(internal::prefix(&headers)))),
+        )
         .route("/ui/", get(show))
         .route("/ui/oidc/begin", get(oidc::begin))
         .route(spine_registry::login::browser::UI_CALLBACK, get(oidc::callback))
@@ -167,7 +172,9 @@ fn asset(headers: &HeaderMap, media_type: &'static str, text: &'static str) -> R
 }
 
 async fn harden(request: Request, next: Next) -> Response {
+    let prefix = internal::prefix(request.headers()).and_then(|prefix| prefix.parse().ok());
     let mut response = next.run(request).await;
+    response.headers_mut().extend(prefix.map(|prefix| (internal::PREFIX_HEADER, prefix)));
     let mut set =
         |name: HeaderName, value| response.headers_mut().insert(name, HeaderValue::from_static(value));
     set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);

@@ -97,7 +97,7 @@ impl Subscription {
     }
 
     fn interest(&self) -> Interest {
-        match self.section {
+        match &self.section {
             PagePath::Services | PagePath::Nodes => {
                 vec![Topic::Instances, Topic::Nodes, Topic::Checks, Topic::ConfigEntries]
             }
@@ -109,6 +109,9 @@ impl Subscription {
                 Topic::Members,
                 Topic::Governance,
             ],
+            PagePath::LinkedServices(link) | PagePath::LinkedService(link, _) => {
+                vec![Topic::Links, Topic::Copy(link.clone(), None)]
+            }
             PagePath::Folder(_) | PagePath::Leases => vec![Topic::Keys(KeyRange::all()), Topic::Leases],
             _ => vec![Topic::All],
         }

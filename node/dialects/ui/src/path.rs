@@ -1,6 +1,6 @@
 //! Addresses of the pages. They have the form of Consul's: `/ui/DATACENTER/services/photo/instances`.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use spine_core::{InstanceId, InstanceKey, Key, LeaseId, NodeName, ServiceName};
@@ -18,6 +18,9 @@ pub(super) enum PagePath {
     Topology(ServiceName),
     Instance(ServiceName, InstanceKey),
     Deregister(ServiceName, InstanceKey),
+    /// Services that a link imports. The link's name stands in the place of the datacenter.
+    LinkedServices(Arc<str>),
+    LinkedService(Arc<str>, ServiceName),
     Nodes,
     Node(NodeName),
     /// Keys and folders directly under a prefix, which is empty or ends with a slash.
@@ -54,9 +57,20 @@ impl PagePath {
             [""] => Some(Self::Overview),
             ["services"] => Some(Self::Services),
             [first, rest @ ..] if decode(first) == datacenter.as_bytes() => Self::within_datacenter(rest),
-            _ => None,
+            [link, rest @ ..] => Self::within_link(link, rest),
+            [] => None,
         };
         found.unwrap_or(Self::Unknown)
+    }
+
+    /// Only services are imported. The page finds out whether the link exists.
+    fn within_link(link: &str, parts: &[&str]) -> Option<Self> {
+        let link = String::from_utf8(decode(link)).ok()?.into();
+        match Self::within_datacenter(parts)? {
+            Self::Overview | Self::Services => Some(Self::LinkedServices(link)),
+            Self::Service(name) | Self::Instance(name, _) => Some(Self::LinkedService(link, name)),
+            _ => None,
+        }
     }
 
     /// Parses the parts behind the datacenter. Consul has tabs for a service or a node, which are one page
@@ -70,6 +84,8 @@ impl PagePath {
         };
         Some(match parts {
             ["kv", rest @ ..] => Self::of_keys(rest),
+            // A login and the events name the pages of a link in this way.
+            ["..", link, "services", rest @ ..] => Self::within_link(link, &[&["services"], rest].concat())?,
             [] | ["" | "overview"] => Self::Overview,
             ["search"] => Self::Search,
             ["services"] | ["services", ""] => Self::Services,
@@ -128,7 +144,9 @@ impl PagePath {
             | Self::Service(_)
             | Self::Topology(_)
             | Self::Instance(..)
-            | Self::Deregister(..) => Self::Services,
+            | Self::Deregister(..)
+            | Self::LinkedServices(_)
+            | Self::LinkedService(..) => Self::Services,
             Self::Intentions | Self::Proxies => Self::Intentions,
             Self::Nodes | Self::Node(_) => Self::Nodes,
             Self::Folder(_)
@@ -183,6 +201,10 @@ impl fmt::Display for PagePath {
             }
             Self::Deregister(name, instance) => {
                 write!(f, "{}/deregister", Self::Instance(name.clone(), instance.clone()))
+            }
+            Self::LinkedServices(link) => write!(f, "../{}/{}", encode(&**link), Self::Services),
+            Self::LinkedService(link, name) => {
+                write!(f, "../{}/{}", encode(&**link), Self::Service(name.clone()))
             }
             Self::Nodes => write!(f, "nodes"),
             Self::Node(name) => write!(f, "nodes/{}", encode(name.as_str())),

@@ -1,7 +1,7 @@
 //! Request of a browser: its page, its fields, and the view that its credential allows.
 //!
 //! The credential comes from the login form and stays in a cookie, which scripts can't read. It is never
-//! taken from a URL.
+//! taken from a URL. `spine ui` sends it in a header instead.
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
@@ -26,7 +26,7 @@ use super::{
     page::Page,
     path::{self, PagePath},
 };
-use crate::limits;
+use crate::{internal, limits};
 
 /// Parameters of a URL, or fields of a form.
 pub(super) type Fields = BTreeMap<String, String>;
@@ -40,6 +40,8 @@ pub(super) struct Visit {
     pub(super) view: View,
     /// True if the form was sent from a page with TLS.
     pub(super) is_secure: bool,
+    /// Part of the path before `/ui`, if the request comes through `spine ui`.
+    prefix: Option<String>,
     maintenances: OnceLock<Maintenances>,
 }
 
@@ -57,6 +59,7 @@ impl Visit {
             fields: parse_fields(request.uri.query().unwrap_or_default().as_bytes()),
             view: site.registry.newest_view(&cx),
             is_secure: text(&request.headers, "origin").is_some_and(|origin| origin.starts_with("https:")),
+            prefix: internal::prefix(&request.headers).map(str::to_owned),
             maintenances: OnceLock::new(),
             status,
             site,
@@ -129,6 +132,7 @@ impl Visit {
             fields: self.fields.clone(),
             view: self.site.registry.consistent_view(&self.context()).await?,
             is_secure: self.is_secure,
+            prefix: self.prefix.clone(),
             maintenances: OnceLock::new(),
         })
     }
@@ -190,7 +194,17 @@ impl Visit {
 
     /// Beginning of the addresses of all pages.
     pub(super) fn base(&self) -> String {
-        format!("/ui/{}/", path::encode(&*self.status.datacenter))
+        format!("{}{}/", self.root(), path::encode(&*self.status.datacenter))
+    }
+
+    /// Beginning of all addresses, also those of files and events.
+    pub(super) fn root(&self) -> String {
+        internal::root(self.prefix.as_deref())
+    }
+
+    /// False behind `spine ui`, whose credential the browser can't change.
+    pub(super) fn can_log_in(&self) -> bool {
+        self.prefix.is_none()
     }
 
     /// Context for a request that needs the leader.
@@ -229,6 +243,9 @@ fn cookie_name(status: &NodeStatus) -> String {
 }
 
 fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
+    if internal::prefix(headers).is_some() {
+        return text(headers, internal::CREDENTIAL_HEADER.as_str()).map(|text| Credential(text.into()));
+    }
     Some(Credential(cookie_value(headers, &cookie_name(status))?.into()))
 }
 

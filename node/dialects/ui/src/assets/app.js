@@ -8,6 +8,8 @@
   /** Age at which a page is loaded again without a change, so that times such as "4 min ago" stay true. */
   const AGE_MS = 30000;
   const content = document.getElementById("content");
+  /** `spine ui` serves everything below a secret path, and so this script too. */
+  const events = new URL("../events", document.currentScript.src);
   const live = document.getElementById("live");
 
   document.addEventListener("keydown", (event) => {
@@ -91,7 +93,7 @@
     if (document.hidden) return;
     if (source) refresh();
     const { index, section } = content.dataset;
-    source = new EventSource(`/ui/events?${new URLSearchParams({ from: index, section })}`);
+    source = new EventSource(`${events}?${new URLSearchParams({ from: index, section })}`);
     source.addEventListener("open", () => show(true));
     source.addEventListener("changed", refresh);
     source.addEventListener("alive", () => Date.now() - loaded > AGE_MS && refresh());

@@ -45,6 +45,14 @@ pub(crate) fn or_login(visit: &Visit, page: Page) -> Page {
 
 /// Login form that leads to the page at the address `next`.
 fn login_before(visit: &Visit, next: &str) -> Page {
+    if !visit.can_log_in() {
+        let mut page = Page { is_login: true, ..Page::new("Log in") };
+        page.paragraph(text(
+            "This page has the credential of the command `spine ui`. Run `spine login` and load it again, or start \
+             `spine ui` with another --context or --token-file.",
+        ));
+        return page;
+    }
     let fields = vec![
         Field::new("credential", "Token or grant", Input::Typed("password"), ""),
         Field::hidden("next", next),

@@ -10,6 +10,7 @@ pub(super) mod intentions;
 pub(super) mod key_forms;
 mod keys;
 mod leases;
+mod links;
 mod nodes;
 mod overview;
 pub(super) mod parts;
@@ -46,6 +47,8 @@ pub(super) fn of(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
         PagePath::Instance(service, key) | PagePath::Deregister(service, key) => {
             instances::one(visit, service, key)
         }
+        PagePath::LinkedServices(link) => links::list(visit, link),
+        PagePath::LinkedService(link, name) => links::one(visit, link, name),
         PagePath::Nodes => nodes::list(visit),
         PagePath::Node(name) => nodes::one(visit, name),
         PagePath::Folder(prefix) => keys::folder(visit, prefix),

@@ -90,6 +90,10 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     if let Some(note) = needs_nodes(visit) {
         page.paragraph(note);
     }
+    let links = super::links::all(visit);
+    if !links.is_empty() {
+        page.paragraph(links);
+    }
     add_table(&mut page, visit, services, answer.is_restricted);
     if !answer.is_restricted {
         add_first_step(&mut page, visit, &all)?;

@@ -1,0 +1,105 @@
+//! Pages of the services that a link imports from another cluster. They are read-only.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use http::StatusCode;
+use spine_core::{ServiceHealth, ServiceName, ServiceSummariesAfter, ServicesAfter, span};
+use spine_registry::View;
+
+use super::{
+    PageResult,
+    parts::{Search, address, below, first_tags, missing},
+};
+use crate::{
+    condition::Maintenances,
+    page::{Block, Page, Piece, cells, code, health, link, quiet, text},
+    path::PagePath,
+    visit::Visit,
+};
+
+/// Lists the services of a link, the least healthy first.
+pub(super) fn list(visit: &Visit, name: &Arc<str>) -> PageResult {
+    let mut page = below("Services", &PagePath::Services, format!("Services of {name}"));
+    let Some(view) = open(&mut page, visit, name) else { return Ok(no_such_page()) };
+    let search = Search::with_status(&mut page, visit, "Name or tag");
+    let answer = view.ask(&ServiceSummariesAfter(ServicesAfter { after: None, limit: usize::MAX }))?;
+    // Those of this cluster say nothing about a copy, in which a maintenance counts as critical.
+    let maintenances = Maintenances::default();
+    let mut services: Vec<_> =
+        answer.value.iter().map(|service| (service, maintenances.tally(service))).collect();
+    let total = services.len();
+    services.retain(|(service, tally)| {
+        let texts = service.tags.iter().map(|tag| &**tag).chain([service.name.as_str()]);
+        search.allows(tally.condition()) && search.finds(texts)
+    });
+    services.sort_by_key(|(_, tally)| Reverse(tally.condition()));
+    let hidden = answer.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
+    page.paragraph([quiet(format!("{} of {total}", services.len()))].into_iter().chain(hidden));
+    page.table(
+        visit,
+        "services",
+        ["State", "Service", "Instances", "Tags"],
+        &services,
+        |(service, tally)| {
+            cells![
+                health(tally.condition()),
+                link(&service.name, PagePath::LinkedService(name.clone(), service.name.clone())),
+                tally.with_bar(),
+                first_tags(&service.tags)
+            ]
+        },
+    );
+    Ok(page)
+}
+
+pub(super) fn one(visit: &Visit, name: &Arc<str>, service: &ServiceName) -> PageResult {
+    let mut page = below(&format!("Services of {name}"), &PagePath::LinkedServices(name.clone()), service);
+    let Some(view) = open(&mut page, visit, name) else { return Ok(no_such_page()) };
+    let mut instances = view.ask(&ServiceHealth(service.clone()))?.value;
+    if instances.is_empty() {
+        return Ok(missing(page, "service"));
+    }
+    instances.sort_by_key(|endpoint| Reverse(endpoint.status()));
+    page.table(
+        visit,
+        "instances",
+        ["State", "Instance", "Node", "Address", "Tags"],
+        &instances,
+        |endpoint| {
+            let service = &endpoint.instance.service;
+            cells![
+                health(endpoint.status()),
+                text(&service.id),
+                text(&endpoint.node.name),
+                code(address(endpoint.address(), service.port)),
+                first_tags(&service.tags)
+            ]
+        },
+    );
+    Ok(page)
+}
+
+/// Line that leads to the services of each link. It is empty if there is none.
+pub(super) fn all(visit: &Visit) -> Vec<Piece> {
+    let mut names = visit.view.link_names();
+    names.sort();
+    let label = (!names.is_empty()).then(|| quiet("Services of linked clusters:"));
+    label
+        .into_iter()
+        .chain(names.into_iter().map(|name| link(name.clone(), PagePath::LinkedServices(name))))
+        .collect()
+}
+
+/// View of a link's copy, whose age the page then tells. `None` if there is no such link.
+fn open(page: &mut Page, visit: &Visit, name: &Arc<str>) -> Option<View> {
+    let view = visit.view.has_link(name).then(|| visit.view.clone().in_link(Some(name.clone())))?;
+    if let Some(age) = view.link_age(&visit.status).map(|age| age.duration()).filter(|age| !age.is_zero()) {
+        let notice = format!("The link is down. This copy was current {} ago.", span(age));
+        page.blocks.push(Block::Notice(notice));
+    }
+    Some(view)
+}
+
+fn no_such_page() -> Page {
+    Page::problem(StatusCode::NOT_FOUND, "There is no such page.")
+}
