@@ -7,7 +7,7 @@ mod program;
 use std::{io, path::PathBuf, process::ExitCode};
 
 use clap::{
-    Args, CommandFactory, FromArgMatches, Parser, Subcommand,
+    CommandFactory, FromArgMatches, Parser, Subcommand,
     builder::Resettable,
     error::{ContextKind, ContextValue},
 };
@@ -20,13 +20,9 @@ use spine_cli::{
     },
     help,
 };
-use spine_server::{
-    Exit,
-    config::{Config, Mode, Options},
-    probe,
-};
+use spine_server::{Exit, config::Mode, probe};
 
-use self::program::{agent, fail, on_one_thread, restore, server, setup};
+use self::program::{agent, dev, fail, on_one_thread, restore, server::ServerArgs, setup};
 
 /// Service registry and configuration store: register, find and check services
 #[derive(Debug, Parser)]
@@ -38,8 +34,8 @@ struct Program {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a development server: local only, without access control
-    Dev(ServerArgs),
+    /// Run a development server or cluster: local only, without access control
+    Dev(dev::DevArgs),
     /// Run a server with the settings that you give it
     Serve(ServerArgs),
     /// Create a secure cluster, and run its first server
@@ -62,34 +58,12 @@ enum Command {
     Client(ClientCommand),
 }
 
-/// Options of a server. Each one may also be set in the environment or in the file given by --config. A flag
-/// takes precedence over the environment, and that over the file.
-#[derive(Args, Debug)]
-struct ServerArgs {
-    /// TOML file with any of the options below, named like the flags without the leading dashes. A flag
-    /// overrides a variable, and a variable overrides the file
-    #[arg(long, env = "SPINE_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    #[command(flatten)]
-    options: Options,
-}
-
-impl ServerArgs {
-    fn serve(mut self, mode: Mode, when_ready: impl FnOnce()) -> Exit {
-        if mode == Mode::Serve && self.options.data_dir.is_none() {
-            self.options.data_dir = spine_server::setup::default_identity(self.config.as_deref());
-        }
-        let resolve = || Config::resolve(mode, self.options.clone(), self.config.as_deref());
-        server::serve(resolve, async |_| when_ready())
-    }
-}
-
 fn main() -> ExitCode {
     spine_cli::answer_watchdog();
     spine_cli::answer_envoy();
     spine_storage::internal::hide_caught_panics();
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
-    let command = without_empty_variables(help::arrange(Program::command()));
+    let command = without_empty_variables(help::without_shared_options(help::arrange(Program::command())));
     let local_config = std::env::var_os("CONSUL_LOCAL_CONFIG");
     let line = match server_line(&command, std::env::args_os().collect(), local_config.as_deref()) {
         Ok(line) => line,
@@ -129,10 +103,10 @@ fn main() -> ExitCode {
     };
     let exit = match program.command {
         // The modules of Testcontainers for Go and Rust wait for these words of Consul.
-        Command::Dev(serving) if line.is_consul_dev => {
-            serving.serve(Mode::Dev, || println!("  for test tools   agent: Consul agent running!"))
+        Command::Dev(arguments) if line.is_consul_dev => {
+            dev::run(arguments, || println!("  for test tools   agent: Consul agent running!"))
         }
-        Command::Dev(serving) => serving.serve(Mode::Dev, || {}),
+        Command::Dev(arguments) => dev::run(arguments, || {}),
         Command::Serve(serving) => serving.serve(Mode::Serve, || {}),
         Command::Init(arguments) => setup::init(arguments),
         Command::Join(arguments) => setup::join(arguments),

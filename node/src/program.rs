@@ -1,6 +1,7 @@
 //! Commands of the binary that keep running, and what they ask of the process.
 
 pub(crate) mod agent;
+pub(crate) mod dev;
 mod memory;
 pub(crate) mod restore;
 pub(crate) mod server;

@@ -1,11 +1,18 @@
 //! Life of a server process: its start, its reloads and its end.
 
-use std::{future::pending, mem::ManuallyDrop, path::Path, pin::pin, time::Duration};
+use std::{
+    future::pending,
+    mem::ManuallyDrop,
+    path::{Path, PathBuf},
+    pin::pin,
+    time::Duration,
+};
 
+use clap::Args;
 use spine_replica::{Task, World, startup::data_directory::check_unused};
 use spine_server::{
     Exit,
-    config::{Config, ConfigError},
+    config::{Config, ConfigError, Mode, Options},
     core_dumps,
     server::{Server, Starting, systemd},
     telemetry,
@@ -19,9 +26,33 @@ const TASKS_END_WITHIN: Duration = Duration::from_millis(100);
 /// Interval between two looks for a new address from `spine move`.
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Options of a server. Each one may also be set in the environment or in the file given by --config. A flag
+/// takes precedence over the environment, and that over the file.
+#[derive(Args, Debug)]
+pub(crate) struct ServerArgs {
+    /// TOML file with settings of a server, named like the flags without the leading dashes. A flag overrides a
+    /// variable, and a variable overrides the file
+    #[arg(long, env = "SPINE_CONFIG", value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) options: Options,
+}
+
+impl ServerArgs {
+    pub(crate) fn serve(mut self, mode: Mode, when_ready: impl FnOnce()) -> Exit {
+        if mode == Mode::Serve && self.options.data_dir.is_none() {
+            self.options.data_dir = spine_server::setup::default_identity(self.config.as_deref());
+        }
+        let resolve = || Config::resolve(mode, self.options.clone(), self.config.as_deref());
+        serve(resolve, summary::print, async |_| when_ready())
+    }
+}
+
 /// Runs a server until a signal stops it. `resolve` reads its configuration, at the start and at each reload.
+/// `print_summary` is called at each start, also after a move, and `when_ready` after the first one.
 pub(crate) fn serve(
     resolve: impl Fn() -> Result<Config, ConfigError>,
+    print_summary: fn(&Config, &Server),
     when_ready: impl AsyncFnOnce(&Server),
 ) -> Exit {
     let mut config = match resolve() {
@@ -51,7 +82,7 @@ pub(crate) fn serve(
                 Ok(runtime) => runtime,
                 Err(error) => return fail(Exit::Error, &error),
             };
-        let exit = runtime.block_on(run(config, &resolve, &mut when_ready));
+        let exit = runtime.block_on(run(config, &resolve, print_summary, &mut when_ready));
         runtime.shutdown_timeout(TASKS_END_WITHIN);
         config = match exit.map_or_else(|| resolve().map_err(|error| fail(Exit::Usage, &error)), Err) {
             Ok(config) => config,
@@ -73,6 +104,7 @@ fn wait_until_unused(directory: &Path) {
 async fn run(
     config: Config,
     resolve: impl Fn() -> Result<Config, ConfigError>,
+    print_summary: fn(&Config, &Server),
     when_ready: &mut Option<impl AsyncFnOnce(&Server)>,
 ) -> Option<Exit> {
     // Registered before the start, so that a signal during it isn't lost.
@@ -105,7 +137,7 @@ async fn run(
     if has_missed_reload {
         let _ = reload(&server, resolve()).await;
     }
-    summary::print(&config, &server);
+    print_summary(&config, &server);
     if let Some(when_ready) = when_ready.take() {
         when_ready(&server).await;
     }

@@ -17,7 +17,7 @@ use spine_server::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{fail, on_one_thread, server::serve};
+use super::{fail, on_one_thread, server::serve, summary};
 
 /// Name of the context for a server on the user's own machine.
 const CONTEXT: &str = "local";
@@ -119,7 +119,7 @@ fn join_by_addresses(words: &[Secret], setup: Setup) -> Exit {
         };
         options.join.get_or_insert_default().push(address);
     }
-    serve(|| Config::resolve(Mode::Serve, options.clone(), config.as_deref()), async |_| {})
+    serve(|| Config::resolve(Mode::Serve, options.clone(), config.as_deref()), summary::print, async |_| {})
 }
 
 /// Sets a server up, and runs it unless that is left to systemd.
@@ -187,6 +187,7 @@ pub(super) fn set_up(
     }
     serve(
         || prepared.config(),
+        summary::print,
         async |server| {
             if is_founder {
                 print_invitation(server).await;

@@ -8,7 +8,7 @@ use spine_server::{
 
 /// Prints the server's addresses and the settings that a developer must know.
 pub(super) fn print(config: &Config, server: &Server) {
-    let (Config { name, mode, .. }, locations) = (config, server.locations());
+    let (Config { name, .. }, locations) = (config, server.locations());
     println!("spine {} · server {name} · ready", env!("CARGO_PKG_VERSION"));
     if let Some(http) = locations.http {
         println!("  Consul HTTP API  http://{http}/v1/");
@@ -41,6 +41,11 @@ pub(super) fn print(config: &Config, server: &Server) {
     }
     let kept = if config.data_dir.is_some() { "kept" } else { "temporary, removed at the end" };
     println!("  data             {} ({kept})", locations.data_dir.display());
+    print_settings(config, server);
+}
+
+/// Prints only the settings, which the servers of a development cluster share.
+pub(super) fn print_settings(config: &Config, server: &Server) {
     match config.default_service_ttl {
         Some(ttl) => println!(
             "  services         one that repeats its registration, without checks, is removed {ttl} after the last repeat \
@@ -62,7 +67,7 @@ pub(super) fn print(config: &Config, server: &Server) {
     .into_iter()
     .flatten()
     .any(|endpoint| !endpoint.is_loopback());
-    match (outside, mode) {
+    match (outside, config.mode) {
         (true, _) if governed.mode != access::Mode::Open => {
             println!("  listening        beyond this machine");
         }

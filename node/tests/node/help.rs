@@ -116,6 +116,21 @@ fn options_are_grouped_by_subject() {
     let help = help(&user, &["service", "register", "--help"]);
     let sections = sections(&help);
     assert!(sections["Options"].contains(&"--address") && !sections["Options"].contains(&"--addr"), "{help}");
-    assert!(sections["Connection"].contains(&"--addr") && !sections["Connection"].contains(&"-o,"), "{help}");
     assert!(!help.contains(r#"[default: ""]"#), "{help}");
+}
+
+#[test]
+fn a_help_shows_its_own_options_and_says_where_the_shared_ones_are() {
+    let user = User::new();
+    for (command, own, place, shared) in [
+        ("restore", "--recovery-file <", "serve --help", "--dns-addr <"),
+        ("dev", "--servers <", "serve --help", "--dns-addr <"),
+        ("kv put", "--if-index <", "help connection", "--ca-file <"),
+    ] {
+        let text = help(&user, &command.split(' ').chain(["--help"]).collect::<Vec<_>>());
+        assert!(text.contains(own) && !text.contains(shared) && text.lines().count() < 90, "{text}");
+        let words: Vec<_> = text.split_whitespace().collect();
+        assert!(words.join(" ").contains(&format!("`spine {place}`")), "{text}");
+        assert!(help(&user, &place.split(' ').collect::<Vec<_>>()).contains(shared));
+    }
 }

@@ -4,6 +4,7 @@ mod administration;
 mod apply;
 mod cli;
 mod contexts;
+mod dev_cluster;
 mod doctor;
 mod effects;
 mod foreign_flags;

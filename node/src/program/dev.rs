@@ -1,0 +1,58 @@
+//! Command `spine dev`: one server, or a cluster of several processes on this machine.
+//!
+//! ```text
+//!  supervisor ── stdin: its end means that the supervisor is gone ──► server n1, n2, n3
+//!             ◄─ stdout: its settings, then `ready` and `leads` ────   (stderr: its log file)
+//! ```
+//!
+//! Each server gets the supervisor's own command line with its number added, and derives its options from that.
+
+mod layout;
+mod member;
+mod supervisor;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use spine_server::{Exit, config::Mode};
+
+use self::layout::Layout;
+use super::{fail, on_one_thread, server::ServerArgs};
+
+/// Line of a server that has begun to serve.
+const READY: &str = "ready";
+/// Line of a server that has become the leader.
+const LEADS: &str = "leads";
+/// Beginning of the name of a cluster's temporary directory.
+const TEMPORARY_PREFIX: &str = "spine-dev-";
+
+#[derive(Args, Debug)]
+pub(crate) struct DevArgs {
+    /// Number of servers, each a process. The ports of each are 10 higher than those of the one before
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
+    servers: u16,
+    /// Number of the server that this process is, from 1
+    #[arg(long, hide = true, requires = "cluster_dir", value_parser = clap::value_parser!(u16).range(1..=5))]
+    member: Option<u16>,
+    /// Directory with the data and the logs of all servers
+    #[arg(long, hide = true, requires = "member")]
+    cluster_dir: Option<PathBuf>,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+/// `when_ready` is called if there is only one server.
+pub(crate) fn run(arguments: DevArgs, when_ready: impl FnOnce()) -> Exit {
+    let DevArgs { servers, member, cluster_dir, server } = arguments;
+    if servers == 1 {
+        return server.serve(Mode::Dev, when_ready);
+    }
+    let layout = match Layout::new(servers, server) {
+        Ok(layout) => layout,
+        Err(error) => return fail(Exit::Usage, &error),
+    };
+    match member.zip(cluster_dir) {
+        Some((number, directory)) => member::run(&layout, number, &directory),
+        None => on_one_thread(supervisor::run(&layout)),
+    }
+}
