@@ -130,7 +130,7 @@ pub struct Options {
     /// Address for Consul's HTTP API [default: 127.0.0.1:8500]
     #[arg(long, env = "SPINE_HTTP_ADDR", value_name = "HOST:PORT|off", help_heading = PORTS)]
     http_addr: Option<Listen>,
-    /// Address for the native API and xDS [default: 127.0.0.1:8502 if HTTP has
+    /// Address for the gRPC API and xDS [default: 127.0.0.1:8502 if HTTP has
     /// port 8500, unless a server on this machine has that port]
     #[arg(long, env = "SPINE_AGENT_GRPC_ADDR", value_name = "HOST:PORT|off", help_heading = PORTS)]
     grpc_addr: Option<Listen>,

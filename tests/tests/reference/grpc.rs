@@ -32,7 +32,7 @@ pub(crate) fn page() -> Page {
 
     let mut page = Page::new("gRPC API reference");
     page.paragraph(
-        "The native API is the package `spine.v1`, on port 8502 by default. The command line and the
+        "The gRPC API is the package `spine.v1`, on port 8502 by default. The command line and the
         [Rust client](../../client/README.md) use it. For another language, generate a client from
         [proto/spine/v1](../../proto/spine/v1), whose comments explain each field and the errors of each call.
         Servers also offer gRPC reflection and `grpc.health.v1.Health`.",

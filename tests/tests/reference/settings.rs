@@ -6,24 +6,23 @@ use crate::{
 };
 
 /// Commands whose options are on this page, each with the anchor of its section.
-pub(crate) const COMMANDS: [(&str, &str); 5] = [
-    ("spine dev", "server"),
+pub(crate) const COMMANDS: [(&str, &str); 6] = [
+    ("spine dev", "development-server"),
     ("spine serve", "server"),
     ("spine init", "first-server"),
     ("spine join", "joining-server"),
+    ("spine restore", "restored-server"),
     ("spine agent", "host-agent"),
 ];
 
 pub(crate) fn page(program: &Command) -> Page {
     let mut page = Page::new("Configuration reference");
     page.paragraph(
-        "All settings of a [server](#server), of [`spine init`](#first-server) and
-        [`spine join`](#joining-server), and of a [host agent](#host-agent). The environment variable of a
+        "All settings of a [server](#server), of the commands that start one, and of a [host agent](#host-agent). The environment variable of a
         setting stands below its flag. An empty variable counts as not set.",
     );
 
     let server = &program.get("serve").arguments;
-    assert!(program.get("dev").arguments == *server, "`spine dev` needs a section of its own");
     page.heading(2, "Server");
     page.paragraph(
         "Settings of `spine serve` and `spine dev`. Each is also a key of the TOML file that `--config` names:
@@ -34,7 +33,12 @@ pub(crate) fn page(program: &Command) -> Page {
     );
     tables(&mut page, &server.iter().collect::<Vec<_>>());
 
-    for (word, title) in [("init", "First server"), ("join", "Joining server")] {
+    for (word, title) in [
+        ("dev", "Development server"),
+        ("init", "First server"),
+        ("join", "Joining server"),
+        ("restore", "Restored server"),
+    ] {
         page.heading(2, title);
         page.paragraph(&format!(
             "`spine {word}` takes these options, and the settings of a [server](#server)."

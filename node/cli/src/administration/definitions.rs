@@ -222,7 +222,7 @@ pub(super) struct AuthMethod {
     /// For oidc: claim with the name that the audit trail shows [default: email]
     #[arg(long, value_name = "CLAIM")]
     name_claim: Option<String>,
-    /// For oidc: address at which people open the UI, such as `https://spine.example.net:8501`; may be repeated
+    /// For oidc: address at which people open the UI, such as `https://spine.example.net`; may be repeated
     #[arg(long = "ui-url", value_name = "URL")]
     ui_urls: Vec<String>,
     /// Address of the Kubernetes API

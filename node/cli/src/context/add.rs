@@ -39,7 +39,7 @@ pub(super) struct Add {
 #[command(next_help_heading = "Without an invitation")]
 #[group(requires = "addr")]
 struct Settings {
-    /// Native gRPC addresses of the servers
+    /// gRPC addresses of the servers
     #[arg(long, value_name = "H:P,…")]
     addr: Option<String>,
     /// Credential

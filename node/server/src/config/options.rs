@@ -142,7 +142,7 @@ options! {
     #[arg(long, env = "SPINE_ADVERTISE_HTTP_ADDR", value_name = "HOST:PORT", help_heading = PORTS)]
     pub advertise_http_addr: Option<HostPort>,
 
-    /// Addresses for the native gRPC API [default: 127.0.0.1:8502]
+    /// Addresses for the gRPC API [default: 127.0.0.1:8502]
     #[arg(
         id = "grpc_addr",
         long = "grpc-addr",
@@ -154,7 +154,7 @@ options! {
     #[serde(rename = "grpc-addr", default, deserialize_with = "addresses_in_file")]
     pub grpc_addrs: Option<Vec<Listen>>,
 
-    /// Address that clients use for the native API, if it differs from the one bound
+    /// Address that clients use for the gRPC API, if it differs from the one bound
     #[arg(long, env = "SPINE_ADVERTISE_GRPC_ADDR", value_name = "HOST:PORT", help_heading = PORTS)]
     pub advertise_grpc_addr: Option<HostPort>,
 
@@ -167,7 +167,7 @@ options! {
     #[arg(long, env = "SPINE_TLS_KEY", value_name = "FILE", help_heading = CLIENT_TLS)]
     pub tls_key: Option<PathBuf>,
 
-    /// TLS on the port of the native API, with the certificate of --tls-cert. `prefer`: also accepts plain
+    /// TLS on the port of the gRPC API, with the certificate of --tls-cert. `prefer`: also accepts plain
     /// text. `require`: accepts only TLS [default: off]
     #[arg(long, env = "SPINE_GRPC_TLS", value_name = "off|prefer|require", help_heading = CLIENT_TLS)]
     pub grpc_tls: Option<OrOff<TlsMode>>,
