@@ -42,6 +42,8 @@ const FOUNDERS: &[&str] = &["cargo run", "spine dev", "spine serve", "spine init
 /// Words of commands that change data. These run once; others are repeated until their output is right.
 const CHANGES: &[&str] =
     &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate ", " cutover ", " rollout "];
+/// Process ID of the newest leader that `spine dev --servers` has printed.
+const LEADER_PID: &str = r"$(sed -n 's/.*(pid \(.*\)) is the leader/\1/p' /tmp/server* | tail -n 1)";
 
 fn is_any(command: &str, beginnings: &[&str]) -> bool {
     beginnings.iter().any(|beginning| command.starts_with(beginning))
@@ -83,7 +85,7 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     let mut shell = Shell::new(bin, &environment);
     // Without a terminal, curl prints its progress.
     shell.run("curl() { command curl -sS \"$@\"; }", WITHIN);
-    let mut number_run = 0;
+    let (mut number_run, mut follows_kill) = (0, false);
     let mut has_server = !steps.iter().any(|step| is_any(&step.command, FOUNDERS));
     if has_server {
         // The commands find the server's identity in its default directory.
@@ -93,23 +95,33 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     }
     for Step { command, shown, .. } in &steps {
         // The README begins with this.
-        let command = command.replace("cargo run --", "spine");
+        let command = command.replace("cargo run --", "spine").replace("LEADER-PID", LEADER_PID);
         if is_any(&command, INSTALLATION) {
             continue;
         }
         number_run += 1;
         if is_any(&command, SERVERS) {
+            if command.starts_with("spine dev") && has_server {
+                // The page tells its reader to end the earlier one, which has the same ports.
+                shell.run("kill $!; wait $!", WITHIN);
+            }
             shell.run(&format!("{command} > /tmp/server{number_run} 2>&1 &"), WITHIN);
+            wait::until_true(&format!("{page}: {command} prints {shown:#?}"), WITHIN, || {
+                shown.is_empty()
+                    || is_as_shown(&shell.run(&format!("cat /tmp/server{number_run}"), WITHIN).0, shown)
+            });
             has_server |= command.starts_with("spine");
             continue;
         }
         // A page may prepare files before it starts a server.
-        if has_server {
+        if has_server && !follows_kill {
             wait::until_true("a server serves", WITHIN, || {
                 shell.run("curl -sf localhost:8500/readyz", WITHIN).1 == 0
             });
         }
-        let is_repeatable = CHANGES.iter().all(|change| !command.contains(change));
+        // A read after a kill must work at once, while the server is still down.
+        let is_repeatable = !follows_kill && CHANGES.iter().all(|change| !command.contains(change));
+        follows_kill = command.starts_with("kill ");
         wait::until_true(&format!("{page}: {command} prints {shown:#?}"), WITHIN, || {
             let (printed, code) = shell.run(&command, WITHIN);
             let is_right = code == 0 && (shown.is_empty() || is_as_shown(&printed, shown));
@@ -164,6 +176,7 @@ fn code(page: &str) -> Vec<String> {
 fn commands_and_options_in_the_pages_exist() {
     let helps = helps();
     assert!(helps.len() > 150, "the commands are found in the help");
+    let settings = &helps[&["serve".to_owned()][..]];
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let docs = fs::read_dir(root.join("docs")).expect("the folder is there");
     let pages = docs.map(|page| page.expect("it can be read").path());
@@ -182,6 +195,7 @@ fn commands_and_options_in_the_pages_exist() {
                 // An option alone, or behind a command's name in `consul` or `etcdctl`, may belong to any
                 // command.
                 let is_known = match command {
+                    Some(help) if help.contains("Further settings:") && settings.contains(option) => true,
                     Some(help) => help.contains(option),
                     None => helps.values().any(|help| help.contains(option)),
                 };
