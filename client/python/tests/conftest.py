@@ -67,10 +67,11 @@ def own_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 @pytest.fixture(autouse=True)
 def threads_end_with_their_test() -> Iterator[None]:
     """Waits for the client's threads. One that goes on would write into the log that the next test reads."""
+    earlier = set(threading.enumerate())
     yield
 
     def have_ended() -> bool:
-        if not any(thread.name.startswith("hms_spine") for thread in threading.enumerate()):
+        if not any(thread.name.startswith("hms_spine") for thread in set(threading.enumerate()) - earlier):
             return True
         # The thread of a dropped resolver ends once that is collected.
         gc.collect()
