@@ -44,6 +44,11 @@ pub(super) async fn join(settings: &Settings) -> Result<Option<Enrolled>, AgentE
     if settings.is_setup_only && settings.invitation.is_some() {
         tracing::warn!("this machine has joined before, as {name}, so the invitation isn't used");
     }
+    if settings.is_setup_only && !settings.servers.is_empty() {
+        // The agent's unit has no options, so after a move of all servers it finds them only in the identity.
+        let given: Vec<_> = settings.servers.iter().map(ToString::to_string).collect();
+        return Ok(Some(spine_identity::renew(&directory, &given).await?));
+    }
     if settings.name_is_from_identity && !machine_name().eq_ignore_ascii_case(name) {
         tracing::warn!(
             "this machine is called {}, and its node stays {name}, as which it has joined; to keep that name give \

@@ -4,7 +4,7 @@ use spine_tests::namespace;
 
 use crate::{
     setup::PATIENT,
-    site::{LAPTOP, SERVERS, Site, address, second_address},
+    site::{HOST, LAPTOP, SERVERS, Site, address, second_address},
 };
 
 fn change_address(site: &mut Site, machine: &str) {
@@ -43,6 +43,8 @@ fn all_servers_move_at_once() {
     namespace::sealed("moving::all_servers_move_at_once", || {
         let mut site = Site::with_servers("writes", "");
         site.must(LAPTOP, "spine kv put color blue");
+        let invitation = site.invite("n1", "host", "");
+        site.must(HOST, &format!("spine agent --join {invitation} --setup-only"));
         for server in SERVERS {
             site.stop(server);
             change_address(&mut site, server);
@@ -58,6 +60,8 @@ fn all_servers_move_at_once() {
         site.must(LAPTOP, "spine context refresh --addr 10.0.0.101");
         site.says(0, LAPTOP, "spine kv get color", "blue");
         site.until_printed(LAPTOP, "spine members | grep -c '10.0.0.10[123]:8502'", "3");
+        site.must(HOST, "spine agent --join 10.0.0.101 --setup-only");
+        site.start_agent("");
     });
 }
 
