@@ -72,6 +72,12 @@ fn mount_own_tmp() {
     }
 }
 
+fn wait_for_server(shell: &mut Shell) {
+    wait::until_true("a server serves", WITHIN, || {
+        shell.run("curl -sf localhost:8500/readyz", WITHIN).1 == 0
+    });
+}
+
 fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     mount_own_tmp();
     let bin = Path::new(BIN);
@@ -102,6 +108,7 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
         number_run += 1;
         if is_any(&command, SERVERS) {
             if command.starts_with("spine dev") && has_server {
+                wait_for_server(&mut shell);
                 // The page tells its reader to end the earlier one, which has the same ports.
                 shell.run("kill $!; wait $!", WITHIN);
             }
@@ -113,14 +120,11 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
             has_server |= command.starts_with("spine");
             continue;
         }
-        // A page may prepare files before it starts a server.
+        // A page may prepare files before it starts a server, and goes on while a killed one is down.
         if has_server && !follows_kill {
-            wait::until_true("a server serves", WITHIN, || {
-                shell.run("curl -sf localhost:8500/readyz", WITHIN).1 == 0
-            });
+            wait_for_server(&mut shell);
         }
-        // A read after a kill must work at once, while the server is still down.
-        let is_repeatable = !follows_kill && CHANGES.iter().all(|change| !command.contains(change));
+        let is_repeatable = CHANGES.iter().all(|change| !command.contains(change));
         follows_kill = command.starts_with("kill ");
         wait::until_true(&format!("{page}: {command} prints {shown:#?}"), WITHIN, || {
             let (printed, code) = shell.run(&command, WITHIN);
@@ -181,7 +185,7 @@ fn commands_and_options_in_the_pages_exist() {
     let docs = fs::read_dir(root.join("docs")).expect("the folder is there");
     let pages = docs.map(|page| page.expect("it can be read").path());
     let mut missing = Vec::new();
-    let written = ["compatibility", "definitions", "limits", "mirror", "policies", "ports"]
+    let written = ["agent", "compatibility", "definitions", "limits", "mirror", "policies", "ports"]
         .map(|name| root.join(format!("docs/reference/{name}.md")));
     let pages = pages.filter(|page| page.is_file()).chain(written);
     for page in pages.chain([root.join("README.md"), root.join("SECURITY.md")]) {
@@ -210,7 +214,9 @@ fn commands_and_options_in_the_pages_exist() {
 
 #[test]
 fn readme() {
-    namespace::sealed("readme", || run_page("README.md"));
+    // The page kills the first leader. With the default times, the load of other tests could replace it before.
+    let environment = vec![("SPINE_PEER_ROUND_TRIP", "400ms".to_owned())];
+    namespace::sealed("readme", || run_page_with("README.md", environment));
 }
 
 #[test]
