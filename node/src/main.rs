@@ -82,6 +82,8 @@ fn main() -> ExitCode {
         }
     }
     let words = aliases::rewrite(&command, line.words);
+    let asks_for_topic = words.get(1).is_some_and(|word| word == "help");
+    let command = command.subcommands(asks_for_topic.then(help::connection_topic));
     let program = command.try_get_matches_from(&words);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
         Ok(program) => program,

@@ -137,17 +137,35 @@ impl Connection {
         }
     }
 
-    /// Returns the given addresses, or those of the native API if they turn out to be other ports.
-    pub(crate) async fn native_addresses(&self, streams: &mut Streams<'_>) -> Result<String, Failure> {
+    /// Fails if the context is unusable or its login has expired, and prints the notes on variables.
+    pub(crate) fn check(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         self.context()?;
         for note in &self.notes {
             writeln!(streams.err, "note: {note}")?;
         }
-        self.context_login().as_ref().map_or(Ok(()), ContextLogin::check)?;
+        self.context_login().as_ref().map_or(Ok(()), ContextLogin::check)
+    }
+
+    /// True if the servers are reached with TLS: by the scheme of their addresses, or else by a CA or a certificate.
+    pub(crate) fn has_tls(&self) -> bool {
+        match self.scheme() {
+            Some(scheme) => matches!(scheme, "https" | "grpcs"),
+            None => self.tls.ca.is_some() || self.tls.certificate.is_some(),
+        }
+    }
+
+    /// A scheme in one address holds for all.
+    fn scheme(&self) -> Option<&str> {
+        self.addr.split(',').find_map(|address| Some(address.trim().split_once("://")?.0))
+    }
+
+    /// Returns the given addresses, or those of the native API if they turn out to be other ports.
+    pub(crate) async fn native_addresses(&self, streams: &mut Streams<'_>) -> Result<String, Failure> {
+        self.check(streams)?;
         let Some(found) = ports::find_native(self).await else {
             return Ok(self.addr.clone());
         };
-        writeln!(streams.err, "note: {} is not the native API; using {found}", self.addr)?;
+        writeln!(streams.err, "note: {} is not the gRPC API; using {found}", self.addr)?;
         Ok(found)
     }
 
@@ -196,10 +214,8 @@ impl Connection {
     }
 
     fn anonymous_builder_for(&self, addresses: &str) -> Result<Builder, Error> {
-        let mut given = self.addr.split(',');
-        let scheme = given.find_map(|address| address.trim().split_once("://"));
-        let addresses = match scheme {
-            Some((scheme, _)) if !addresses.contains("://") => format!("{scheme}://{addresses}"),
+        let addresses = match self.scheme() {
+            Some(scheme) if !addresses.contains("://") => format!("{scheme}://{addresses}"),
             _ => addresses.to_owned(),
         };
         let mut builder = Client::builder(&addresses).deadline(self.timeout).wait_for_server(false);

@@ -25,7 +25,7 @@ const FIRST_STEPS: [&str; 4] = [
 
 /// Commands that take all settings of `spine serve`, and the settings that their help still shows.
 const SERVER_COMMANDS: [&str; 4] = ["dev", "init", "join", "restore"];
-const SHOWN_SETTINGS: [&str; 2] = ["name", "data_dir"];
+const SHOWN_SETTINGS: [&str; 3] = ["name", "data_dir", "governance"];
 
 /// Commands by task. The help lists those that are missing here under "Other".
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
@@ -71,22 +71,23 @@ pub fn arrange(program: Command) -> Command {
 
 /// Hides the options that many commands share, and says where they are explained. The manual pages keep them.
 pub fn without_shared_options(program: Command) -> Command {
-    let topic = Connection::augment_args(Command::new("connection"))
-        .about(
-            "Options of all commands that ask a cluster. A flag overrides its variable, and that the context",
-        )
-        .override_usage("spine <COMMAND> [OPTIONS]")
-        .arg_required_else_help(true)
-        .hide(true)
-        .mut_args(without_noise);
+    let topic = connection_topic();
     let shown = topic.get_arguments().filter(|argument| !argument.is_hide_set());
     let flags: Vec<_> = shown.filter_map(|argument| Some(format!("--{}", argument.get_long()?))).collect();
     let note = format!("{}. `spine help connection` explains them.", flags.join(", "));
     let program = program.mut_subcommands(|command| without_connection(command, &note, false));
-    SERVER_COMMANDS
-        .iter()
-        .fold(program, |program, name| program.mut_subcommand(name, without_settings))
-        .subcommand(topic)
+    SERVER_COMMANDS.iter().fold(program, |program, name| program.mut_subcommand(name, without_settings))
+}
+
+/// Page of `spine help connection`, in the form of a command.
+pub fn connection_topic() -> Command {
+    Connection::augment_args(Command::new("connection"))
+        .about(
+            "Options of all commands that ask a cluster. A flag overrides its variable. Both override the context",
+        )
+        .override_usage("spine <COMMAND> [OPTIONS]")
+        .hide(true)
+        .mut_args(without_noise)
 }
 
 /// `inherits` is true if a command above has the options, which are global.

@@ -30,12 +30,11 @@ use crate::{Connection, Streams, exit::Failure, limits::UI_CONNECTIONS_MAX};
 
 /// Time for the head of a request. It also ends the idle connections of browsers and strangers.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
+/// Pause after a connection couldn't be accepted, as without a free file descriptor.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
 pub struct Ui {
-    /// Port on 127.0.0.1 [default: a free one]
-    #[arg(long, default_value_t = 0, hide_default_value = true)]
-    port: u16,
     /// URLs of the servers' HTTP API [default: those of the context and of the members]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     url: Vec<String>,
@@ -46,9 +45,8 @@ pub struct Ui {
 impl Ui {
     #[expect(clippy::disallowed_methods, reason = "this is the user's machine, not a node")]
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).await.map_err(|error| {
-            Failure::Other(format!("can't listen on 127.0.0.1:{}: {error}; choose another --port", self.port))
-        })?;
+        // Whoever has had a known port before could have left a service worker in the browser, which would see the link.
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let secret = hex::encode(InvitationSecret::random().expose());
         let gate = Gate::new(listener.local_addr()?, &secret);
         let servers = Servers::find(self.connection, &self.url, &secret, streams).await?;
@@ -61,10 +59,10 @@ impl Ui {
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
-                accepted = listener.accept(), if connections.len() < UI_CONNECTIONS_MAX => {
-                    // A client that has given up already is no reason to end.
-                    connections.extend(accepted.ok().map(|(stream, _)| serve(stream, &gate, &servers)));
-                }
+                accepted = listener.accept(), if connections.len() < UI_CONNECTIONS_MAX => match accepted {
+                    Ok((stream, _)) => connections.push(serve(stream, &gate, &servers)),
+                    Err(_) => tokio::time::sleep(PAUSE_AFTER_ERROR).await,
+                },
                 Some(()) = connections.next() => {}
             }
         }

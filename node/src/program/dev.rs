@@ -28,7 +28,7 @@ const TEMPORARY_PREFIX: &str = "spine-dev-";
 
 #[derive(Args, Debug)]
 pub(crate) struct DevArgs {
-    /// Number of servers, each a process. The ports of each are 10 higher than those of the one before
+    /// Number of servers, from 1 to 5, each a process. The ports of each are 10 higher than those of the one before
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     servers: u16,
     /// Number of the server that this process is, from 1
@@ -45,6 +45,13 @@ pub(crate) struct DevArgs {
 pub(crate) fn run(arguments: DevArgs, when_ready: impl FnOnce()) -> Exit {
     let DevArgs { servers, member, cluster_dir, server } = arguments;
     if servers == 1 {
+        // It would start empty beside that data.
+        if server.options.data_dir.as_ref().is_some_and(|directory| layout::log(directory, 1).exists()) {
+            return fail(
+                Exit::Usage,
+                &"--data-dir: it has the data of several servers; add --servers with their number",
+            );
+        }
         return server.serve(Mode::Dev, when_ready);
     }
     let layout = match Layout::new(servers, server) {

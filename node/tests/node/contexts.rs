@@ -165,7 +165,7 @@ fn any_address_of_a_server_leads_to_its_native_api() {
     assert_eq!(user.succeeds(&format!("kv put a 1 --addr {host} --token {TOKEN}")).err, "");
     for port in [8500, 8501, 8300, 2379] {
         let said = user.succeeds(&format!("kv get a --addr {host}:{port}"));
-        assert_eq!(said.err, format!("note: {host}:{port} is not the native API; using {host}:8502\n"));
+        assert_eq!(said.err, format!("note: {host}:{port} is not the gRPC API; using {host}:8502\n"));
     }
     // A command that guesses nothing names the port.
     for (port, problem) in [(8500, "speaks HTTP"), (8300, "serves another API"), (2379, "serves another API")]

@@ -52,7 +52,8 @@ impl Running {
 fn dev(host: Ipv4Addr, options: &str) -> String {
     let ports = [("http", 8500), ("grpc", 8502), ("etcd", 2379), ("dns", 8600), ("peer", 8300)];
     let ports = ports.map(|(name, port)| format!("--{name}-addr {host}:{port}")).join(" ");
-    format!("dev --servers 3 {ports} {options}")
+    // With the default times, the load of other tests can cause an election.
+    format!("dev --servers 3 --peer-round-trip 400ms {ports} {options}")
 }
 
 fn pid(line: &str) -> Pid {
@@ -82,7 +83,7 @@ fn a_killed_leader_is_replaced_and_returns_with_its_data() {
     assert!(leader.starts_with("n1 "), "the README kills n1: {leader}");
     kill_process(pid(&leader), Signal::KILL).unwrap();
     assert_eq!(pid(&cluster.line("was killed by signal 9; it returns in 10s", 1)), pid(&leader));
-    assert!(!cluster.line("is the leader", 2).starts_with("n1 "));
+    assert_ne!(pid(&cluster.line("is the leader", 2)), pid(&leader));
     assert_eq!(user.succeeds(&format!("kv get color --addr {host}:8512")).out.trim(), "blue");
 
     let returned = pid(&cluster.line("serves again", 1));
@@ -112,6 +113,10 @@ fn no_server_outlives_a_killed_supervisor_and_only_a_given_directory_stays() {
         let is_free = |port| TcpListener::bind((host, port)).is_ok();
         assert!(wait::until_true(PATIENCE, || [8500, 8510, 8520].into_iter().all(is_free)));
         assert_eq!(temporary_files(&user), [] as [PathBuf; 0]);
+    }
+    for (servers, advice) in [("1", "add --servers with their number"), ("5", "give an empty directory")] {
+        let line = dev(host, "--data-dir data").replace("--servers 3", &format!("--servers {servers}"));
+        Running::start(&user, &line).line(advice, 1);
     }
 }
 
@@ -158,23 +163,35 @@ fn the_ui_goes_on_with_another_server_and_after_idle_connections() {
     let (user, host) = (User::new(), own_host());
     let cluster = Running::start(&user, &dev(host, ""));
     let [first, ..] = cluster.servers();
-    let ui = Running::start(&user, &format!("ui --addr {host}:8502"));
+    // A server tells its addresses just after it is ready.
+    let members = || user.succeeds(&format!("members --stale --addr {host}:8502 -o json")).out;
+    assert!(wait::until_true(PATIENCE, || [":8510", ":8520"].iter().all(|port| members().contains(port))));
+    let ui = Running::start(&user, &format!("ui --addr {host}:8502 --timeout 1m"));
     let link = ui.line("http://127.0.0.1:", 1);
     assert!(browse(&link, "GET", "", "").contains("dc1 · n1"));
-    kill_process(first, Signal::STOP).unwrap();
+    kill_process(first, Signal::KILL).unwrap();
+    cluster.line("was killed", 1);
+
+    let page = browse(&link, "GET", "", "");
+    assert!(page.starts_with("HTTP/1.1 200"), "{page}");
 
     let address: SocketAddr = link.split('/').nth(2).unwrap().parse().unwrap();
     let idle: Vec<_> = (0..UI_CONNECTIONS_MAX).map(|_| http::connect(address, PATIENCE).unwrap()).collect();
-    let page = browse(&link, "GET", "", "");
-    assert!(page.contains("dc1 · n2") || page.contains("dc1 · n3"), "{page}");
-    assert_eq!((&idle[0]).read(&mut [0]).unwrap(), 0, "it has made room");
-    kill_process(first, Signal::CONT).unwrap();
+    assert!(browse(&link, "GET", "", "").starts_with("HTTP/1.1 200"));
+    let is_closed = |mut stream: &TcpStream| {
+        stream.set_nonblocking(true).is_ok() && matches!(stream.read(&mut [0]), Ok(0))
+    };
+    assert!(idle.iter().any(is_closed), "the request has waited for room");
+
+    let hung = TcpListener::bind((host, 0)).unwrap();
+    let line = format!("ui --url http://{} --timeout 100ms", hung.local_addr().unwrap());
+    user.fails(&line, 1, "no answer within 100ms");
 }
 
 #[test]
 fn the_ui_has_the_rights_of_a_context_and_keeps_its_credential() {
     let user = User::new();
-    let server = user.founds();
+    let _server = user.founds();
     let invitation = user.succeeds("invite operator").out;
     let invitation = invitation.split_whitespace().max_by_key(|word| word.len()).unwrap().to_owned();
     let laptop = User::new();
@@ -182,7 +199,7 @@ fn the_ui_has_the_rights_of_a_context_and_keeps_its_credential() {
     let credential = laptop.in_shell(r#"cat "$SPINE_TOKEN_FILE""#);
     user.succeeds("governance mode all");
 
-    let ui = Running::start(&laptop, "ui");
+    let ui = Running::start(&laptop, "ui --timeout 1m");
     let link = ui.line("http://127.0.0.1:", 1);
     let root = &link[link.rfind(':').unwrap()..].split_once('/').unwrap().1;
     let created = browse(&link, "POST", "dc1/kv/create", "key=color&value=blue");
@@ -196,6 +213,11 @@ fn the_ui_has_the_rights_of_a_context_and_keeps_its_credential() {
         }
     }
 
-    laptop.fails(&format!("ui --url http://{}:8502", server.host), 1, "no server shows the UI: http://");
+    laptop.fails(
+        "ui --url http://staging.invalid:8500",
+        2,
+        "your credential would go to http://staging.invalid:8500",
+    );
+    laptop.fails("ui --context nosuch --url http://staging.invalid:8500", 2, "nosuch");
     laptop.fails("ui --url 10.0.0.1", 2, "is no URL such as");
 }

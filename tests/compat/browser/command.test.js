@@ -15,7 +15,8 @@ const { SPINE_BIN, SPINE_GRPC } = process.env;
 const overheard = [];
 const other = http.createServer((request, response) => {
   overheard.push(JSON.stringify([request.url, request.rawHeaders]));
-  response.setHeader("content-type", "text/html").end("<body>");
+  // Without an icon, the browser would ask for one, with this page as the referrer.
+  response.setHeader("content-type", "text/html").end('<link rel="icon" href="data:,"><body>');
 });
 let browser, command, link, otherUrl, page, secret;
 

@@ -64,6 +64,8 @@ fn callers_find_the_copy_until_it_is_too_old() {
         ] {
             site.says(0, EAST, &format!("curl -s localhost:8500/ui/{page}"), text);
         }
+        site.must(HOST, "spine ui > link 2> /dev/null &");
+        site.until_printed(HOST, r#"curl -s "$(cat link)west/services"; true"#, "Services of west");
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../client/python/src");
         let python = |call: &str| {
             let program =

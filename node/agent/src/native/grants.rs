@@ -62,7 +62,7 @@ impl Call {
 
 fn refusal(host: &NodeName) -> Status {
     let text = format!(
-        "permission denied: the grant allows only the native API, and the agent of {:?} sends its host's changes \
+        "permission denied: the grant allows only the gRPC API, and the agent of {:?} sends its host's changes \
          through Consul's; use a grant that allows both APIs",
         host.as_str()
     );

@@ -37,7 +37,7 @@ impl Cause {
                  address it publishes that node's. To register it on this host, leave those out and use a TTL check"
             }
             Self::NativeGrant => {
-                "a registration goes to a server's node, because its grant allows only the native API; to \
+                "a registration goes to a server's node, because its grant allows only the gRPC API; to \
                  register it on this host, use a grant that allows Consul's API too"
             }
             Self::Tls => {

@@ -454,7 +454,7 @@ async fn a_grant_for_one_api_makes_no_change_of_the_host() {
         assert_eq!(code(refused), "wrong_dialect");
     }
     assert_eq!(of_native.catalog.register(db(HOST_ADDRESS)).await.unwrap().node, "s1");
-    assert_eq!(log.count("its grant allows only the native API"), 1);
+    assert_eq!(log.count("its grant allows only the gRPC API"), 1);
     of_native.health.report("service:db", v1::Status::Passing, "").await.unwrap();
     assert!(of_native.catalog.deregister(None, "db").await.unwrap());
     assert!(of_native.catalog.deregister(Some("web7"), "web").await.unwrap());

@@ -34,6 +34,8 @@ impl Gate {
         if is_from_other_origin {
             return Err("Another page has sent this request. Paste the link into the address bar.\n");
         }
+        // The server's redirect would lack the secret.
+        let target = if matches!(target, "" | "/" | "/ui") { "/ui/" } else { target };
         let is_of_page = [Method::GET, Method::HEAD, Method::POST].contains(&request.method);
         if is_of_page && is_within_ui(target) {
             Ok(target)
@@ -52,7 +54,7 @@ impl Gate {
 /// Other routes could return the credential. A proxy before the servers may resolve `..`, which no link of the UI has.
 fn is_within_ui(target: &str) -> bool {
     let path = target.split('?').next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
-    (path == "/ui" || path.starts_with("/ui/")) && !path.split('/').any(|part| part == "..")
+    path.starts_with("/ui/") && !path.split('/').any(|part| part == "..")
 }
 
 #[cfg(test)]
@@ -74,6 +76,7 @@ mod tests {
     #[test]
     fn the_link_and_the_requests_of_its_page_pass() {
         assert_eq!(admitted("GET /abc1/ui/", &[HOST, ("sec-fetch-site", "none")]).unwrap(), "/ui/");
+        assert_eq!(admitted("GET /abc1", &[HOST]).unwrap(), "/ui/");
         assert_eq!(admitted("GET /abc1/ui/dc1/kv/!../?q=/../", &[HOST]).unwrap(), "/ui/dc1/kv/!../?q=/../");
         let own = [HOST, ("origin", "http://127.0.0.1:7000"), ("sec-fetch-site", "same-origin")];
         assert_eq!(admitted("POST /abc1/ui/dc1/kv/create", &own).unwrap(), "/ui/dc1/kv/create");

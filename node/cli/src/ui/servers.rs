@@ -18,7 +18,7 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use spine_client::{Client, TlsFiles};
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_net::{Authorities, ClientTls, OsNet};
-use spine_server::config::HostPort;
+use spine_server::config::{HostPort, defaults};
 use spine_ui::internal::{CREDENTIAL_HEADER, PREFIX_HEADER};
 use tokio::time::timeout;
 use url::Url;
@@ -58,6 +58,9 @@ impl Servers {
         if ports.is_empty() {
             let client = connection.client(streams).await?;
             ports = known_ports(&connection, &client).await?;
+        } else {
+            connection.check(streams)?;
+            ports.iter().try_for_each(|port| port.check_given(&connection))?;
         }
         let servers = Self { ports, current: AtomicUsize::new(0), connection, secret: secret.to_owned() };
         let (head, ()) = Request::new(()).into_parts();
@@ -117,11 +120,14 @@ impl Servers {
     }
 }
 
-/// Ports of the context, and then those of the members.
+/// Ports of the context, and then those of the members. They have TLS if the connection has.
 async fn known_ports(connection: &Connection, client: &Client) -> Result<Vec<HttpPort>, Failure> {
     let context = connection.context()?.filter(|_| connection.has_addresses_of_context());
     let urls = context.and_then(|context| context.urls()).into_iter().flat_map(|urls| urls.split(','));
     let mut ports = urls.map(HttpPort::parse).collect::<Result<Vec<_>, _>>()?;
+    let has_tls = connection.has_tls();
+    // A server's own context names its plain port, which any user could take while the server restarts.
+    ports.retain(|port| port.has_tls || !has_tls);
     let members = match client.stale().members.list().await {
         // An agent speaks plain text, and lists servers that don't.
         Ok(_) if client.needs_agent() => Vec::new(),
@@ -129,8 +135,6 @@ async fn known_ports(connection: &Connection, client: &Client) -> Result<Vec<Htt
         Err(error) if ports.is_empty() => return Err(error.into()),
         Err(_) => Vec::new(),
     };
-    let TlsFiles { ca, certificate, .. } = &connection.tls;
-    let has_tls = ca.is_some() || certificate.is_some() || connection.addr.contains("s://");
     let is_loopback = |address: &String| address.parse().is_ok_and(|address: HostPort| address.is_loopback());
     let is_local = client.servers().iter().any(is_loopback);
     for member in members {
@@ -141,6 +145,11 @@ async fn known_ports(connection: &Connection, client: &Client) -> Result<Vec<Htt
             address.and_then(|address| address.parse().ok()).map(|address| HttpPort { address, has_tls });
         let new = port.filter(|port| !ports.contains(port));
         ports.extend(new);
+    }
+    if ports.is_empty() && is_local && client.host().is_some() {
+        // The agent of this host passes the UI on.
+        let address = HostPort::new(defaults::BIND_HOST, defaults::HTTP_PORT);
+        ports.push(HttpPort { address, has_tls: false });
     }
     if ports.is_empty() {
         let problem = "no HTTP port of the servers is known that this machine can use; name one with --url";
@@ -159,6 +168,22 @@ impl HttpPort {
             is_bare.then(|| Self { address, has_tls: url.scheme() == "https" })
         };
         parse().ok_or_else(|| Failure::Usage(format!("{text:?} is no URL such as https://10.0.0.1:8501")))
+    }
+
+    /// Refuses a port of `--url` that would get the credential without proving to be the cluster's. One on loopback is
+    /// the user's own agent or tunnel.
+    fn check_given(&self, connection: &Connection) -> Result<(), Failure> {
+        let is_verified = self.has_tls && connection.tls.ca.is_some();
+        let is_of_other_cluster =
+            connection.context()?.is_some_and(|context| !context.covers(&self.to_string()));
+        let loses_tls = connection.has_tls() && !self.has_tls;
+        if self.address.is_loopback() || is_verified || !(is_of_other_cluster || loses_tls) {
+            return Ok(());
+        }
+        Err(Failure::Usage(format!(
+            "--url: your credential would go to {self}, which can't prove that it is this cluster; give the https:// URL \
+             of a server, or choose its context"
+        )))
     }
 
     async fn connect(&self, tls: &TlsFiles) -> Result<SendRequest<Body>, String> {
@@ -209,7 +234,9 @@ async fn exchange(mut sender: SendRequest<Body>, request: Request<Body>) -> Resu
     // The UI of an older release has ignored the credential, and its links lack the secret.
     if response.headers_mut().remove(PREFIX_HEADER).is_none() {
         return Err(match response.status() {
-            StatusCode::OK | StatusCode::SEE_OTHER => "it is no server of Spine 0.7 or later".to_owned(),
+            StatusCode::OK | StatusCode::SEE_OTHER => {
+                "it is no server of Spine 0.7 or later; open its own /ui/ instead".to_owned()
+            }
             status => format!("it answers {status}"),
         });
     }

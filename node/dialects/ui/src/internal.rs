@@ -13,8 +13,3 @@ pub(crate) fn prefix(headers: &HeaderMap) -> Option<&str> {
     ((1..=64).contains(&prefix.len()) && prefix.bytes().all(|byte| byte.is_ascii_alphanumeric()))
         .then_some(prefix)
 }
-
-/// Path below which the browser sees the pages.
-pub(crate) fn root(prefix: Option<&str>) -> String {
-    prefix.map_or_else(|| "/ui/".to_owned(), |prefix| format!("/{prefix}/ui/"))
-}

@@ -102,10 +102,7 @@ pub fn router(registry: Arc<dyn Registry>) -> Router {
 pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>) -> Router {
     let rendering = Turns::new(RENDERED_AT_ONCE, 0).counted_in(registry.workload());
     Router::new()
-        .route(
-            "/ui",
-            get(async |headers: HeaderMap| Redirect::permanent(&internal::root(internal::prefix(&headers)))),
-        )
+        .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
         .route("/ui/", get(show))
         .route("/ui/oidc/begin", get(oidc::begin))
         .route(spine_registry::login::browser::UI_CALLBACK, get(oidc::callback))

@@ -199,7 +199,7 @@ impl Visit {
 
     /// Beginning of all addresses, also those of files and events.
     pub(super) fn root(&self) -> String {
-        internal::root(self.prefix.as_deref())
+        self.prefix.as_ref().map_or_else(|| "/ui/".to_owned(), |prefix| format!("/{prefix}/ui/"))
     }
 
     /// False behind `spine ui`, whose credential the browser can't change.

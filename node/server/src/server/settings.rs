@@ -17,7 +17,7 @@ use spine_storage::log::LogOptions;
 
 use super::ServerLocations;
 use crate::{
-    config::{Config, Endpoint, HostPort, defaults},
+    config::{Config, Endpoint, HostPort, Mode, defaults},
     own_address,
 };
 
@@ -120,8 +120,9 @@ pub(super) fn of_node(
 fn log_options(config: &Config) -> LogOptions {
     let options = LogOptions { engine: config.log_engine, ..LogOptions::default() };
     // Files that are filled in advance make flushes faster, and cost 128 MiB of writes at the start. A
-    // temporary server may live for one test, so its segments are sparse files.
-    if config.data_dir.is_none() { LogOptions { spares: 0, ..options } } else { options }
+    // temporary server may live for one test, so its segments are sparse files. So are those of `spine dev --servers`.
+    let is_temporary = config.data_dir.is_none() || config.mode == Mode::Dev && config.founders.len() > 1;
+    if is_temporary { LogOptions { spares: 0, ..options } } else { options }
 }
 
 /// Host that other machines can use to reach the address `bound`, which may be unspecified, such as 0.0.0.0.

@@ -99,6 +99,10 @@ pub(super) fn name(number: u16) -> String {
     format!("n{number}")
 }
 
+pub(super) fn log(directory: &Path, number: u16) -> PathBuf {
+    directory.join(format!("{}.log", name(number)))
+}
+
 /// Addresses of a server's port, from those of the first server.
 fn addresses(
     option: &'static str,

@@ -45,12 +45,14 @@ fn report(server: &Server) {
     let registry = server.registry();
     tell(READY);
     tokio::spawn(async move {
-        let mut reported_term = None;
+        let mut led = false;
         loop {
             let status = registry.status();
-            if status.leader == Some(status.name) && reported_term.replace(status.term) != Some(status.term) {
+            let leads = status.leader == Some(status.name);
+            if leads && !led {
                 tell(LEADS);
             }
+            led = leads;
             tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
         }
     });

@@ -3,25 +3,30 @@
 #![expect(clippy::disallowed_methods, reason = "these are the user's files, not a node's")]
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     env,
     fmt::Display,
     fs::{self, File},
     io::{self, Read, Seek, SeekFrom, Write},
     os::unix::process::ExitStatusExt,
-    path::{Path, PathBuf},
+    path::Path,
     process::Stdio,
     time::Duration,
 };
 
+use rustix::process::{Pid, Signal, kill_process};
 use spine_server::{Exit, config::Endpoint};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     process::{Child, Command},
+    signal::unix,
     sync::mpsc,
 };
 
-use super::{LEADS, Layout, READY, TEMPORARY_PREFIX, layout::name};
+use super::{
+    LEADS, Layout, READY, TEMPORARY_PREFIX,
+    layout::{log, name},
+};
 use crate::program::{fail, signals};
 
 /// Time for which a killed server stays down. It is enough to type a command meanwhile.
@@ -55,32 +60,32 @@ async fn supervise(layout: &Layout, directory: &Path) -> io::Result<()> {
         start: Some(Start::default()),
     };
     let ended = tokio::select! {
-        failed = cluster.run(received) => failed,
+        failed = cluster.run(received, &mut hangup) => failed,
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
-        _ = hangup.recv() => Ok(()),
     };
     // An orderly stop would try to hand over to servers that stop too. Every acknowledged write is on disk.
-    for process in cluster.running.values_mut() {
+    for Running { process, .. } in cluster.running.values_mut() {
         let _ = process.kill().await;
     }
     ended
 }
 
-/// Refuses the directory of a single server. The cluster would start empty beside its data.
+/// Refuses the directory of a single server, or of another number of servers.
 fn prepare(layout: &Layout, directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory)?;
+    let mut found = BTreeSet::new();
     for entry in fs::read_dir(directory)? {
-        let found = entry?.file_name().to_string_lossy().into_owned();
-        let is_own = layout.numbers().any(|number| found.trim_end_matches(".log") == name(number));
-        if !is_own && !found.starts_with('.') && found != "lost+found" {
-            let servers = layout.numbers().end().to_owned();
-            return Err(io::Error::other(format!(
-                "{found:?} doesn't belong to a cluster of {servers} servers; give an empty directory"
-            )));
-        }
+        found.insert(entry?.file_name().to_string_lossy().trim_end_matches(".log").to_owned());
     }
-    Ok(())
+    found.retain(|name| !name.starts_with('.') && name != "lost+found");
+    if found.is_empty() || found == layout.numbers().map(name).collect() {
+        return Ok(());
+    }
+    let servers = layout.numbers().count();
+    Err(io::Error::other(format!(
+        "it has other data than that of {servers} servers; give an empty directory"
+    )))
 }
 
 /// Event of one server.
@@ -94,11 +99,17 @@ struct Cluster<'a> {
     layout: &'a Layout,
     directory: &'a Path,
     events: mpsc::Sender<(u16, Event)>,
-    running: BTreeMap<u16, Child>,
+    running: BTreeMap<u16, Running>,
     /// Number of servers that wait for their restart.
     restarts: usize,
     /// `None` once all servers have been ready.
     start: Option<Start>,
+}
+
+struct Running {
+    process: Child,
+    /// Length of the log before this start.
+    log_start: u64,
 }
 
 /// Reports that wait for the summary.
@@ -112,10 +123,21 @@ struct Start {
 
 impl Cluster<'_> {
     /// Returns only with an error: a server couldn't start, or none is left.
-    async fn run(&mut self, mut events: mpsc::Receiver<(u16, Event)>) -> io::Result<()> {
+    async fn run(
+        &mut self,
+        mut events: mpsc::Receiver<(u16, Event)>,
+        hangup: &mut unix::Signal,
+    ) -> io::Result<()> {
         self.layout.numbers().try_for_each(|number| self.spawn(number))?;
         while !self.running.is_empty() || self.restarts > 0 {
-            match events.recv().await.expect("the cluster holds a sender") {
+            let event = tokio::select! {
+                event = events.recv() => event.expect("the cluster holds a sender"),
+                _ = hangup.recv() => {
+                    self.reload();
+                    continue;
+                }
+            };
+            match event {
                 (number, Event::Printed(line)) => self.printed(number, line)?,
                 (number, Event::Ended) => self.ended(number).await?,
                 (number, Event::RestartIsDue) => {
@@ -129,7 +151,8 @@ impl Cluster<'_> {
     }
 
     fn spawn(&mut self, number: u16) -> io::Result<()> {
-        let log = File::options().create(true).append(true).open(self.log(number))?;
+        let log = File::options().create(true).append(true).open(log(self.directory, number))?;
+        let log_start = log.metadata()?.len();
         // On Linux the second path still works after a build has replaced the program's file.
         let program = env::current_exe().ok().filter(|file| file.exists());
         let program = program.unwrap_or_else(|| "/proc/self/exe".into());
@@ -154,8 +177,17 @@ impl Cluster<'_> {
             }
             let _ = events.send((number, Event::Ended)).await;
         });
-        self.running.insert(number, process);
+        self.running.insert(number, Running { process, log_start });
         Ok(())
+    }
+
+    /// Passes SIGHUP on, so that it has the same effect as on a single server.
+    fn reload(&self) {
+        let pids =
+            self.running.values().filter_map(|server| Pid::from_raw(server.process.id()?.cast_signed()));
+        for pid in pids {
+            let _ = kill_process(pid, Signal::HUP);
+        }
     }
 
     fn printed(&mut self, number: u16, line: String) -> io::Result<()> {
@@ -174,12 +206,16 @@ impl Cluster<'_> {
 
     async fn ended(&mut self, number: u16) -> io::Result<()> {
         let label = self.label(number);
-        let status = self.running.remove(&number).expect("a server ends once").wait().await?;
+        let Running { mut process, log_start } = self.running.remove(&number).expect("a server ends once");
+        let status = process.wait().await?;
         let how = match status.signal() {
             Some(signal) => format!("was killed by signal {signal}"),
             None if status.success() => "has stopped".to_owned(),
             None => {
-                format!("has failed: {}", last_error(&self.log(number)).unwrap_or_else(|| status.to_string()))
+                format!(
+                    "has failed: {}",
+                    last_error(&log(self.directory, number), log_start).unwrap_or_else(|| status.to_string())
+                )
             }
         };
         if self.start.is_some() {
@@ -205,8 +241,10 @@ impl Cluster<'_> {
     fn print_summary(&self, start: &Start) -> io::Result<()> {
         let mut rows =
             vec![["server", "HTTP API and web UI", "gRPC", "etcd's API", "DNS"].map(str::to_owned)];
+        let mut addresses = Vec::new();
         for number in self.layout.numbers() {
             let config = self.layout.config(number, self.directory).map_err(io::Error::other)?;
+            addresses.extend(config.grpc.iter().map(|grpc| grpc.bind.to_string()));
             let shown = |scheme: &str, endpoint: Option<Endpoint>| {
                 endpoint.map_or_else(|| "off".to_owned(), |endpoint| format!("{scheme}{}", endpoint.bind))
             };
@@ -229,6 +267,9 @@ impl Cluster<'_> {
             if self.layout.kept_directory().is_some() { "kept" } else { "temporary, removed at the end" };
         say(format_args!("  data and logs    {} ({kept})", self.directory.display()));
         start.settings.get(&1).into_iter().flatten().for_each(say);
+        if !addresses.is_empty() {
+            say(format_args!("Commands use all servers after: export SPINE_ADDR={}", addresses.join(",")));
+        }
         say(format_args!("A killed server returns after {RESTART_AFTER:?}. Ctrl-C ends all of them."));
         if let Some(leader) = start.leader {
             say(format_args!("{} is the leader", self.label(leader)));
@@ -238,19 +279,15 @@ impl Cluster<'_> {
 
     /// Name of a running server, with its process ID.
     fn label(&self, number: u16) -> String {
-        let pid = self.running.get(&number).and_then(Child::id).unwrap_or_default();
+        let pid = self.running.get(&number).and_then(|server| server.process.id()).unwrap_or_default();
         format!("{} (pid {pid})", name(number))
-    }
-
-    fn log(&self, number: u16) -> PathBuf {
-        self.directory.join(format!("{}.log", name(number)))
     }
 }
 
-/// Error with which a server has exited, from the end of its log.
-fn last_error(log: &Path) -> Option<String> {
+/// Error with which a server has exited, from the end of its log, but not before the byte `start`.
+fn last_error(log: &Path, start: u64) -> Option<String> {
     let (mut file, mut end) = (File::open(log).ok()?, Vec::new());
-    file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(READ_BYTES_MAX))).ok()?;
+    file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(READ_BYTES_MAX).max(start))).ok()?;
     file.take(READ_BYTES_MAX).read_to_end(&mut end).ok()?;
     let end = format!("\n{}", String::from_utf8_lossy(&end));
     Some(end.rsplit_once("\nerror: ")?.1.split('\n').next()?.to_owned())

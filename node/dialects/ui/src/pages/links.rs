@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use http::StatusCode;
-use spine_core::{ServiceHealth, ServiceName, ServiceSummariesAfter, ServicesAfter, span};
+use spine_core::{ServiceHealth, ServiceName, ServiceSummariesAfter, ServicesAfter, Ttl, span};
 use spine_registry::View;
 
 use super::{
@@ -20,10 +20,10 @@ use crate::{
 /// Lists the services of a link, the least healthy first.
 pub(super) fn list(visit: &Visit, name: &Arc<str>) -> PageResult {
     let mut page = below("Services", &PagePath::Services, format!("Services of {name}"));
-    let Some(view) = open(&mut page, visit, name) else { return Ok(no_such_page()) };
+    let Some(view) = copy_view(&mut page, visit, name) else { return Ok(no_such_page()) };
     let search = Search::with_status(&mut page, visit, "Name or tag");
     let answer = view.ask(&ServiceSummariesAfter(ServicesAfter { after: None, limit: usize::MAX }))?;
-    // Those of this cluster say nothing about a copy, in which a maintenance counts as critical.
+    // A copy doesn't tell a maintenance from a failure.
     let maintenances = Maintenances::default();
     let mut services: Vec<_> =
         answer.value.iter().map(|service| (service, maintenances.tally(service))).collect();
@@ -54,7 +54,7 @@ pub(super) fn list(visit: &Visit, name: &Arc<str>) -> PageResult {
 
 pub(super) fn one(visit: &Visit, name: &Arc<str>, service: &ServiceName) -> PageResult {
     let mut page = below(&format!("Services of {name}"), &PagePath::LinkedServices(name.clone()), service);
-    let Some(view) = open(&mut page, visit, name) else { return Ok(no_such_page()) };
+    let Some(view) = copy_view(&mut page, visit, name) else { return Ok(no_such_page()) };
     let mut instances = view.ask(&ServiceHealth(service.clone()))?.value;
     if instances.is_empty() {
         return Ok(missing(page, "service"));
@@ -80,7 +80,7 @@ pub(super) fn one(visit: &Visit, name: &Arc<str>, service: &ServiceName) -> Page
 }
 
 /// Line that leads to the services of each link. It is empty if there is none.
-pub(super) fn all(visit: &Visit) -> Vec<Piece> {
+pub(super) fn link_line(visit: &Visit) -> Vec<Piece> {
     let mut names = visit.view.link_names();
     names.sort();
     let label = (!names.is_empty()).then(|| quiet("Services of linked clusters:"));
@@ -91,9 +91,9 @@ pub(super) fn all(visit: &Visit) -> Vec<Piece> {
 }
 
 /// View of a link's copy, whose age the page then tells. `None` if there is no such link.
-fn open(page: &mut Page, visit: &Visit, name: &Arc<str>) -> Option<View> {
+fn copy_view(page: &mut Page, visit: &Visit, name: &Arc<str>) -> Option<View> {
     let view = visit.view.has_link(name).then(|| visit.view.clone().in_link(Some(name.clone())))?;
-    if let Some(age) = view.link_age(&visit.status).map(|age| age.duration()).filter(|age| !age.is_zero()) {
+    if let Some(age) = view.link_age(&visit.status).map(Ttl::duration).filter(|age| !age.is_zero()) {
         let notice = format!("The link is down. This copy was current {} ago.", span(age));
         page.blocks.push(Block::Notice(notice));
     }

@@ -90,7 +90,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     if let Some(note) = needs_nodes(visit) {
         page.paragraph(note);
     }
-    let links = super::links::all(visit);
+    let links = super::links::link_line(visit);
     if !links.is_empty() {
         page.paragraph(links);
     }
