@@ -107,7 +107,7 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
         }
         number_run += 1;
         if is_any(&command, SERVERS) {
-            if command.starts_with("spine dev") && has_server {
+            if command.starts_with("spine dev --servers") && has_server {
                 wait_for_server(&mut shell);
                 // The page tells its reader to end the earlier one, which has the same ports.
                 shell.run("kill $!; wait $!", WITHIN);
