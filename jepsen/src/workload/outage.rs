@@ -9,10 +9,10 @@ use crate::history::{InstanceState, Workload};
 
 const SERVICES: [&str; 2] = ["rack", "shelf"];
 /// Instances of each service.
-const SIZE: usize = 25;
+const SIZE: usize = 32;
 /// Instances of each service that fall silent at once. They are more than two thirds of all instances, also beside
-/// those of the workload `catalog`.
-const TOGETHER: usize = 24;
+/// the 12 of the workload `catalog`, the 8 of `mesh`, and five servers.
+const TOGETHER: usize = 31;
 /// Instances of each service that fail alone.
 const ALONE: usize = 3;
 /// Time for which all instances are healthy, in milliseconds. It is longer than a server needs to notice the
