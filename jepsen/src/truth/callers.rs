@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     fleet::{CALLING_HOST, Fleet, SERVERS},
-    instances::{Expected, Living, MESH_SERVICE, TAG},
+    instances::{CHECK_INTERVAL, Expected, Living, MESH_SERVICE, TAG},
     record::{Api, EventRecord, View, WrongTime},
     week::Event,
 };
@@ -183,11 +183,16 @@ impl Callers {
     async fn call(self, http: reqwest::Client, living: Living) {
         let mut calls = interval(CALL_INTERVAL);
         calls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut excused_until = Instant::now();
         loop {
             calls.tick().await;
             let response = http.get(format!("http://127.0.0.1:{UPSTREAM_PORT}/")).send().await;
             let failure = response.and_then(reqwest::Response::error_for_status).err();
-            let failure = failure.filter(|_| !living.expected(MESH_SERVICE, false).required.is_empty());
+            // A service that has lost all its instances gets calls again once a check has found one of them.
+            if living.expected(MESH_SERVICE, false).required.is_empty() {
+                excused_until = Instant::now() + CHECK_INTERVAL;
+            }
+            let failure = failure.filter(|_| Instant::now() >= excused_until);
             let mut tally = self.0.lock();
             tally.calls += 1;
             tally.is_last_call_failed = failure.is_some();

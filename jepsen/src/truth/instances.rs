@@ -19,7 +19,7 @@ use super::fleet::Fleet;
 use crate::{history::InstanceState, site::cluster::Failure, workload::instance::Instance};
 
 /// Interval of each health check.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout of each health check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Service whose instances have sidecars.

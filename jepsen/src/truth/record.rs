@@ -54,7 +54,7 @@ pub struct EventRecord {
     pub views: Vec<(View, WrongTime)>,
     /// Calls through Envoy.
     pub calls: u32,
-    /// Those that failed, although the service had a living instance.
+    /// Those that failed, although the service had a living instance, and the time for its check.
     pub failed_calls: u32,
 }
 
