@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_core::{
-    CalledServices, Command, GovernanceTables, ListIdentities, MayCall, RegisteredCallers, ServiceHealth,
-    ServiceName, ServiceSummaries, Status,
+    CalledServices, Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, GovernanceTables, ListIdentities,
+    MayCall, OneConfigEntry, RegisteredCallers, ServiceHealth, ServiceName, ServiceSummaries, Status,
     access::{Access, CredentialId, Governance, Need, Resource, Token},
     link::ServicePattern,
 };
+use spine_model::config_entry::gateway::Gateway;
 
 use crate::{
     Error, View,
@@ -33,6 +34,7 @@ pub fn of(reader: &View, datacenter: &str, commands: Vec<Command>) -> Result<Vec
     let mut effects = shortened(comparison.lost_services()?, "services are lost");
     if changes_config {
         effects.extend(comparison.denied_calls()?);
+        effects.extend(shortened(comparison.closed_ports()?, "ports close"));
     }
     let changes_rights = comparison.before.governance_revision() != comparison.after.governance_revision();
     if changes_rights && reader.allows_protected(&Need::unnamed(Access::Read, Resource::Governance)) {
@@ -114,6 +116,28 @@ impl Comparison<'_> {
                 .then(|| format!("only the first {EFFECTS_EXAMINED_MAX} calls in the mesh were examined")),
         );
         Ok(effects)
+    }
+
+    /// Ports that the entries of gateways have now, and wouldn't afterwards.
+    fn closed_ports(&self) -> Result<Vec<String>, Error> {
+        let ports = |entry: &ConfigEntry| -> BTreeSet<_> {
+            Gateway::of(entry).into_iter().flat_map(|it| it.listeners).map(|listener| listener.port).collect()
+        };
+        let mut closed = Vec::new();
+        for old in self.before.ask(&ConfigEntriesOfKind(ConfigKind::IngressGateway))?.value {
+            let entry = OneConfigEntry(old.content.key());
+            let new = self.after.ask(&entry)?.value;
+            if new.as_ref() == Some(&old) || self.reader.ask(&entry).is_err() {
+                continue;
+            }
+            let (name, kept) = (&old.content.name, new.map(|new| ports(&new.content)).unwrap_or_default());
+            closed.extend(
+                ports(&old.content)
+                    .difference(&kept)
+                    .map(|port| format!("the gateway {name} closes port {port}")),
+            );
+        }
+        Ok(closed)
     }
 
     /// Tokens that end or lose a right. No server records the use of each token, so all that are valid count.

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs};
 
 use clap::{Command, Subcommand};
+use serde_json::json;
 use spine_node::cli::ClientCommand;
 
 use crate::support::user::User;
@@ -96,6 +97,17 @@ fn a_command_says_whom_it_hits_and_is_silent_otherwise() {
     warns(&user, "intention write web api --deny", denied);
     is_silent(&user, "intention write web api --allow");
     warns(&user, "intention delete web api", denied);
+
+    let write_gateway = |ports: &[u16]| {
+        let listener = |port| json!({"Port": port, "Protocol": "tcp", "Services": [{"Name": "api"}]});
+        let listeners: Vec<_> = ports.iter().map(listener).collect();
+        let entry = json!({"Kind": "ingress-gateway", "Name": "edge", "Listeners": listeners});
+        fs::write(user.file("edge.json"), entry.to_string()).unwrap();
+        user.succeeds("config write edge.json").err
+    };
+    assert!(!write_gateway(&[8080]).contains("closes") && !write_gateway(&[8080, 8081]).contains("closes"));
+    assert_eq!(write_gateway(&[8081]).matches("warning: the gateway edge closes port 8080").count(), 1);
+    warns(&user, "config delete ingress-gateway edge", "warning: the gateway edge closes port 8081");
 
     user.succeeds("app web --out web.token");
     fs::write(
