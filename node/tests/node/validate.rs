@@ -12,6 +12,7 @@ fn validate(files: &[(&str, &str)], line: &str) -> String {
         fs::write(root.path().join(name), text).unwrap();
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
+    command.env("XDG_STATE_HOME", root.path());
     let output = command.arg("validate").args(line.split(' ')).current_dir(root.path()).output().unwrap();
     let (errors, out) =
         (String::from_utf8(output.stderr).unwrap(), String::from_utf8(output.stdout).unwrap());

@@ -18,6 +18,8 @@ fn a_server_names_the_command_that_moves_it_and_a_copy_is_refused() {
     namespace::sealed("moving::a_server_names_the_command_that_moves_it_and_a_copy_is_refused", || {
         let mut site = Site::with_servers("writes", "");
         site.stop("n3");
+        let validated = site.must("n3", "echo 'log-level = \"info\"' > a.toml && spine validate a.toml");
+        assert!(!validated.contains("warning"), "the data directory has the other settings: {validated}");
         site.must(LAPTOP, &format!("cp -a {}/lib/spine /var/lib/", site.home("n3")));
         site.start("n3", &format!("spine serve {PATIENT}"));
         site.until_logged("n3", "· ready");

@@ -120,9 +120,11 @@ impl Validation {
         files
     }
 
-    /// The two options without a default may be flags, so their absence is only a warning.
+    /// The two options without a default may be flags, so their absence is only a warning. A server that `spine init` has
+    /// set up needs neither.
     fn add_server(&mut self, path: &Path) {
-        let mut flags = Options::default();
+        let mut flags =
+            Options { data_dir: crate::setup::default_identity(Some(path)), ..Options::default() };
         let config = loop {
             let missing = match Config::resolve(Mode::Serve, flags.clone(), Some(path)) {
                 Ok(config) => break config,
