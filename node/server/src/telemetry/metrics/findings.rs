@@ -41,7 +41,9 @@ impl FindingMetrics {
             *assessed = Some(Instant::now());
         }
         let view = registry.newest_view(&Context::new(Dialect::Internal));
-        let Ok(found) = overview::of(&view, registry, None, Some(upkeep), 0) else { return };
+        let Ok(found) = overview::of(&view, registry, None, Some(upkeep), 0) else {
+            return self.by_subject.set(vec![("services".to_owned(), f64::NAN)]);
+        };
         let has = |severity| found.failures.iter().any(|it| it.severity == severity);
         let services = match () {
             // Without a leader no result of a check arrives.
