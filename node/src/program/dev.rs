@@ -11,10 +11,17 @@ mod layout;
 mod member;
 mod supervisor;
 
-use std::path::PathBuf;
+use std::{
+    fmt::Display,
+    io::{self, Write},
+    path::PathBuf,
+};
 
 use clap::Args;
-use spine_server::{Exit, config::Mode};
+use spine_server::{
+    Exit,
+    config::{Config, Mode},
+};
 
 use self::layout::Layout;
 use super::{fail, on_one_thread, server::ServerArgs};
@@ -45,8 +52,9 @@ pub(crate) struct DevArgs {
 pub(crate) fn run(arguments: DevArgs, when_ready: impl FnOnce()) -> Exit {
     let DevArgs { servers, member, cluster_dir, server } = arguments;
     if servers == 1 {
+        let config = Config::resolve(Mode::Dev, server.options.clone(), server.config.as_deref());
         // It would start empty beside that data.
-        if server.options.data_dir.as_ref().is_some_and(|directory| layout::log(directory, 1).exists()) {
+        if config.ok().and_then(|config| config.data_dir).is_some_and(|it| layout::log(&it, 1).exists()) {
             return fail(
                 Exit::Usage,
                 &"--data-dir: it has the data of several servers; add --servers with their number",
@@ -62,4 +70,9 @@ pub(crate) fn run(arguments: DevArgs, when_ready: impl FnOnce()) -> Exit {
         Some((number, directory)) => member::run(&layout, number, &directory),
         None => on_one_thread(supervisor::run(&layout)),
     }
+}
+
+/// Prints a line. Unlike `println!`, it doesn't panic if nobody reads any more.
+fn say(line: impl Display) {
+    let _ = writeln!(io::stdout(), "{line}");
 }

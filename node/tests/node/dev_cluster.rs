@@ -114,8 +114,13 @@ fn no_server_outlives_a_killed_supervisor_and_only_a_given_directory_stays() {
         assert!(wait::until_true(PATIENCE, || [8500, 8510, 8520].into_iter().all(is_free)));
         assert_eq!(temporary_files(&user), [] as [PathBuf; 0]);
     }
-    for (servers, advice) in [("1", "add --servers with their number"), ("5", "give an empty directory")] {
-        let line = dev(host, "--data-dir data").replace("--servers 3", &format!("--servers {servers}"));
+    fs::write(user.file("dev.toml"), "data-dir = 'data'").unwrap();
+    for (servers, options, advice) in [
+        ("1", "--data-dir data", "add --servers with their number"),
+        ("1", "--config dev.toml", "add --servers with their number"),
+        ("5", "--data-dir data", "give an empty directory"),
+    ] {
+        let line = dev(host, options).replace("--servers 3", &format!("--servers {servers}"));
         Running::start(&user, &line).line(advice, 1);
     }
 }

@@ -1,8 +1,7 @@
 //! Server of a development cluster. It reports to its supervisor, and exits when that is gone.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
     process, thread,
     time::Duration,
@@ -10,7 +9,7 @@ use std::{
 
 use spine_server::{Exit, server::Server};
 
-use super::{LEADS, Layout, READY, TEMPORARY_PREFIX};
+use super::{LEADS, Layout, READY, TEMPORARY_PREFIX, say};
 use crate::program::{fail, server::serve, summary};
 
 /// Interval at which the server looks whether it leads. An election takes much longer.
@@ -43,22 +42,17 @@ fn exit_with_supervisor(temporary: Option<PathBuf>) -> io::Result<()> {
 
 fn report(server: &Server) {
     let registry = server.registry();
-    tell(READY);
+    say(READY);
     tokio::spawn(async move {
         let mut led = false;
         loop {
             let status = registry.status();
             let leads = status.leader == Some(status.name);
             if leads && !led {
-                tell(LEADS);
+                say(LEADS);
             }
             led = leads;
             tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
         }
     });
-}
-
-fn tell(line: &str) {
-    // An error means that the supervisor is gone, and so is this process in a moment.
-    let _ = writeln!(io::stdout(), "{line}");
 }

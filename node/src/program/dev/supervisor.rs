@@ -5,9 +5,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
-    fmt::Display,
     fs::{self, File},
-    io::{self, Read, Seek, SeekFrom, Write},
+    io::{self, Read, Seek, SeekFrom},
     os::unix::process::ExitStatusExt,
     path::Path,
     process::Stdio,
@@ -26,6 +25,7 @@ use tokio::{
 use super::{
     LEADS, Layout, READY, TEMPORARY_PREFIX,
     layout::{log, name},
+    say,
 };
 use crate::program::{fail, signals};
 
@@ -291,9 +291,4 @@ fn last_error(log: &Path, start: u64) -> Option<String> {
     file.take(READ_BYTES_MAX).read_to_end(&mut end).ok()?;
     let end = format!("\n{}", String::from_utf8_lossy(&end));
     Some(end.rsplit_once("\nerror: ")?.1.split('\n').next()?.to_owned())
-}
-
-/// Prints a line. The cluster goes on if nobody reads any more.
-fn say(line: impl Display) {
-    let _ = writeln!(io::stdout(), "{line}");
 }

@@ -42,7 +42,11 @@ const CONSUL_AGENT: &[Row] = &[
 /// Flags of Consul, at both.
 const CONSUL: &[Row] = &[
     ("dev", "`spine dev` starts a server for development"),
-    ("server", "`spine serve` starts a server, and `spine init` the first one of a secure cluster"),
+    (
+        "server",
+        "`spine dev --servers 3` starts three for development, `spine serve` one server, and `spine init` the first one \
+         of a secure cluster",
+    ),
     (
         "bootstrap bootstrap-expect",
         "`spine init` creates a cluster, and so does `spine serve --initial-cluster`",
@@ -142,7 +146,7 @@ mod tests {
     fn the_advice_for_servers_names_options_that_exist() {
         let serve = spine_server::config::Options::augment_args(clap::Command::new("serve"));
         let options: Vec<_> =
-            serve.get_arguments().filter_map(clap::Arg::get_long).chain(["config"]).collect();
+            serve.get_arguments().filter_map(clap::Arg::get_long).chain(["config", "servers"]).collect();
         for (_, advice) in [CONSUL_SERVER, CONSUL, ETCD].concat() {
             for option in advice.split([' ', ',', '`']).filter_map(|word| word.strip_prefix("--")) {
                 assert!(options.contains(&option), "{advice}");
