@@ -2,12 +2,11 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use http::StatusCode;
 use spine_core::{ServiceHealth, ServiceName, ServiceSummariesAfter, ServicesAfter, Ttl, span};
 use spine_registry::View;
 
 use super::{
-    PageResult,
+    PageResult, no_such_page,
     parts::{Search, address, below, first_tags, missing},
 };
 use crate::{
@@ -98,8 +97,4 @@ fn copy_view(page: &mut Page, visit: &Visit, name: &Arc<str>) -> Option<View> {
         page.blocks.push(Block::Notice(notice));
     }
     Some(view)
-}
-
-fn no_such_page() -> Page {
-    Page::problem(StatusCode::NOT_FOUND, "There is no such page.")
 }

@@ -66,8 +66,10 @@ pub(super) fn of(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
         PagePath::Events => events::list(visit),
         PagePath::Repair(repair) => repair.preview(visit),
         PagePath::Login => Ok(credentials::login(visit)),
-        PagePath::Logout | PagePath::Unknown => {
-            Ok(Page::problem(StatusCode::NOT_FOUND, "There is no such page."))
-        }
+        PagePath::Logout | PagePath::Unknown => Ok(no_such_page()),
     }
+}
+
+fn no_such_page() -> Page {
+    Page::problem(StatusCode::NOT_FOUND, "There is no such page.")
 }
