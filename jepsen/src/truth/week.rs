@@ -55,17 +55,22 @@ pub enum Event {
 }
 
 impl Event {
-    /// Returns the week of a seed. Consecutive seeds take turns with the faults of a server, and with the large faults.
+    /// Returns the week of a seed. Consecutive seeds take turns with the large faults.
     pub fn week(seed: u64) -> Vec<Self> {
-        const OF_SERVER: [Event; 3] = [Event::ServerDies, Event::ServerHangs, Event::ServerCutOff];
         const LARGE: [Event; 2] = [Event::ZoneLoss, Event::HostsCutOff];
-        let in_turn =
-            |events: &[Self]| events[usize::try_from(seed % events.len() as u64).expect("it is small")];
+        let mut of_server = [Self::ServerDies, Self::ServerHangs, Self::ServerCutOff];
         let all = Self::value_variants().iter().copied();
         let mut week: Vec<_> =
-            all.filter(|event| !OF_SERVER.contains(event) && !LARGE.contains(event)).collect();
-        week.extend([in_turn(&OF_SERVER), in_turn(&LARGE)]);
-        week.shuffle(&mut StdRng::seed_from_u64(seed));
+            all.filter(|event| !of_server.contains(event) && !LARGE.contains(event)).collect();
+        week.push(LARGE[usize::from(seed % 2 == 1)]);
+        let mut rng = StdRng::seed_from_u64(seed);
+        week.shuffle(&mut rng);
+        of_server.shuffle(&mut rng);
+        // A server that has returned to Consul votes again only after a while. A second fault then costs the quorum.
+        let distance = week.len() / of_server.len();
+        for (at, event) in of_server.into_iter().enumerate() {
+            week.insert(at * distance + distance / 2, event);
+        }
         let [rollout, upgrade] = [Self::Rollout, Self::Upgrade]
             .map(|wanted| week.iter().position(|event| *event == wanted).expect("each week has both"));
         if upgrade < rollout {
@@ -82,8 +87,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_seeds_have_every_event_and_each_upgrade_follows_its_rollout() {
-        let seen: BTreeSet<_> = (1..=3).flat_map(Event::week).collect();
+    fn two_seeds_have_every_event_and_each_upgrade_follows_its_rollout() {
+        let seen: BTreeSet<_> = (1..=2).flat_map(Event::week).collect();
         assert_eq!(seen.len(), Event::value_variants().len());
         for seed in 0..20 {
             let week = Event::week(seed).into_iter();
