@@ -12,7 +12,7 @@ use spine_core::{Status, limits::OUTPUT_BYTES_MAX};
 use spine_replica::probe::ProbeResult;
 use spine_server::definitions::Script;
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncReadExt, AsyncWriteExt},
     net::unix::pipe,
     process::{Child, Command},
     time::timeout,
@@ -23,10 +23,6 @@ use tokio::{
 const DRAIN_TIME: Duration = Duration::from_millis(100);
 /// Program of a guard. It reads the id of a process group, and kills that group at the end of its input.
 const GUARD: &str = r#"read -r group || exit; read -r _; kill -9 "-$group""#;
-/// Program that tells a guard its own id, and then becomes the script. If the agent told the id, it could die between
-/// the script's start and that message.
-const LAUNCHER: &str = r#"echo "$$" >&0 && exec "$@" </dev/null"#;
-const SHELL: &str = "/bin/sh";
 
 /// Runs a script once. As in Consul, exit code 0 is passing, 1 is a warning, and everything else is critical.
 pub(super) async fn run(script: &Script) -> ProbeResult {
@@ -49,22 +45,24 @@ async fn execute(args: &[String], output: &mut Vec<u8>) -> io::Result<ExitStatus
     let (program, args) = args.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let (reader, writer) = io::pipe()?;
     let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
-    // A machine without a shell runs its scripts all the same.
-    let guard = Guard::start().inspect_err(|error| tracing::debug!(%error, "a script has no guard")).ok();
-    let mut command = Command::new(if guard.is_some() { SHELL } else { program });
-    match &guard {
-        Some(guard) => command.args(["-c", LAUNCHER, "sh", program]).stdin(guard.input.try_clone()?),
-        None => command.stdin(Stdio::null()),
-    };
-    command.args(args).stdout(writer.try_clone()?).stderr(writer).process_group(0);
+    let mut command = Command::new(program);
+    command.args(args).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
     // A script's output goes to the catalog, so it doesn't get the agent's credentials.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"SPINE_")) {
         command.env_remove(name);
     }
+    // A machine without a shell runs its scripts all the same.
+    let mut guard = start_guard().inspect_err(|error| tracing::debug!(%error, "a script has no guard")).ok();
     let mut child = command.spawn()?;
-    // The command holds writing ends, which would keep the pipes open.
+    // The command holds the writing end, which would keep the pipe open.
     drop(command);
     let group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+    // A script escapes if the agent is killed just here. A shell that told its id and then became the script would
+    // prevent that, but it would also run an empty file as a check that passes.
+    if let Some((input, id)) = guard.as_mut().and_then(|guard| guard.stdin.as_mut()).zip(child.id()) {
+        // It fails only if somebody has killed the guard.
+        let _ = input.write_all(format!("{id}\n").as_bytes()).await;
+    }
     let exit = tokio::select! {
         exit = child.wait() => exit,
         () = collect(&mut reader, output) => child.wait().await,
@@ -74,22 +72,13 @@ async fn execute(args: &[String], output: &mut Vec<u8>) -> io::Result<ExitStatus
     exit
 }
 
-/// Process that ends a script if the agent can't, as after SIGKILL: the kernel then closes the guard's input. A signal
-/// at the parent's death would reach only the script, and not its children.
-struct Guard {
-    /// Dropping it kills the guard, which so never sees the end of its input.
-    _process: Child,
-    input: io::PipeWriter,
-}
-
-impl Guard {
-    fn start() -> io::Result<Self> {
-        let (reader, input) = io::pipe()?;
-        let mut command = Command::new(SHELL);
-        command.args(["-c", GUARD]).env_clear().stdin(reader).stdout(Stdio::null()).stderr(Stdio::null());
-        // In a group of its own, it outlives a signal to that of the agent or of the script.
-        Ok(Self { _process: command.process_group(0).kill_on_drop(true).spawn()?, input })
-    }
+/// Starts the process that ends a script if the agent can't, as after SIGKILL: the kernel then closes the
+/// guard's input. A signal at the parent's death would reach only the script, and not its children.
+fn start_guard() -> io::Result<Child> {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", GUARD]).env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    // In a group of its own, it outlives a signal to that of the agent or of the script.
+    command.process_group(0).kill_on_drop(true).spawn()
 }
 
 /// Reads to the end, and keeps the beginning.
@@ -114,6 +103,8 @@ impl Drop for ProcessGroup {
 
 #[cfg(test)]
 mod tests {
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt};
+
     use spine_fixtures::wait;
 
     use super::*;
@@ -130,7 +121,6 @@ mod tests {
     async fn exit_codes_are_consuls_and_the_output_is_bounded() {
         let cases = [
             ("echo a; echo b >&2", Status::Passing, "a\nb\n".to_owned()),
-            ("cat; echo \"$0\"", Status::Passing, "/bin/sh\n".to_owned()),
             ("exit 1", Status::Warning, String::new()),
             ("exit 2", Status::Critical, "the script ended with exit status: 2".to_owned()),
             ("kill -9 $$", Status::Critical, "the script ended with signal: 9 (SIGKILL)".to_owned()),
@@ -140,9 +130,16 @@ mod tests {
         for (text, status, output) in cases {
             assert_eq!(shell(text, Duration::from_mins(1)).await, (status, output), "{text}");
         }
-        let args = vec!["/does/not/exist".to_owned()];
-        let missing = run(&Script { args, interval: Duration::ZERO, timeout: Duration::from_mins(1) }).await;
-        assert_eq!(missing.status, Status::Critical);
+    }
+
+    #[tokio::test]
+    async fn a_program_that_is_missing_or_empty_is_critical() {
+        let empty = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempfile().unwrap();
+        let empty = empty.into_temp_path();
+        for program in ["/does/not/exist", empty.to_str().unwrap()] {
+            let script = Script { args: vec![program.to_owned()], interval: PATIENCE, timeout: PATIENCE };
+            assert_eq!(run(&script).await.status, Status::Critical, "{program}");
+        }
     }
 
     #[tokio::test]
