@@ -199,13 +199,9 @@ fn a_deregistration_survives_a_full_disk() {
 fn a_script_and_its_children_end_with_a_killed_agent() {
     let place = tempfile::tempdir().expect("there is a directory for temporary files");
     let cluster = Cluster::alone(place.path());
-    let [files, ids, begin] = ["definitions", "ids", "begin"].map(|name| place.path().join(name));
-    // The script itself kills the agent, so that the agent has next to no time after it has started the script.
-    let script = format!(
-        "test -e {} || exit; sleep 300 & echo $$ $! > {}; kill -9 $PPID; wait",
-        begin.display(),
-        ids.display()
-    );
+    let (files, ids) = (place.path().join("definitions"), place.path().join("ids"));
+    // More output than a pipe holds. The agent reads it only after the script has its guard.
+    let script = format!("head -c 2000000 /dev/zero; sleep 300 & echo $$ $! > {}; wait", ids.display());
     let check = serde_json::json!({"name": "c", "args": ["/bin/sh", "-c", script], "interval": "1s", "timeout": "1h"});
     fs::create_dir(&files).expect("the directory can be written");
     fs::write(files.join("c.json"), serde_json::json!({ "check": check }).to_string())
@@ -216,13 +212,13 @@ fn a_script_and_its_children_end_with_a_killed_agent() {
         .command
         .extend(["--enable-local-script-checks".into(), format!("--config-dir={}", files.display())]);
     agent.start_again();
-    fs::write(begin, "").expect("the directory can be written");
 
     let read_ids = || fs::read_to_string(&ids).unwrap_or_default();
     let running = || {
         let state = |id: &str| fs::read_to_string(format!("/proc/{id}/stat")).ok();
         read_ids().split_whitespace().filter_map(state).filter(|state| !state.contains(") Z ")).count()
     };
-    wait::until_true("the script has started its child", SOON, || read_ids().ends_with('\n'));
+    wait::until_true("the script and its child run", SOON, || running() == 2);
+    agent.process.kill().expect("it runs");
     wait::until_true("both have ended", SOON, || running() == 0);
 }
