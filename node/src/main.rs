@@ -20,7 +20,7 @@ use spine_cli::{
     },
     help,
 };
-use spine_server::{Exit, config::Mode, probe};
+use spine_server::{Exit, probe};
 
 use self::program::{agent, dev, fail, on_one_thread, restore, server::ServerArgs, setup};
 
@@ -109,7 +109,7 @@ fn main() -> ExitCode {
             dev::run(arguments, || println!("  for test tools   agent: Consul agent running!"))
         }
         Command::Dev(arguments) => dev::run(arguments, || {}),
-        Command::Serve(serving) => serving.serve(Mode::Serve, || {}),
+        Command::Serve(serving) => serving.serve(),
         Command::Init(arguments) => setup::init(arguments),
         Command::Join(arguments) => setup::join(arguments),
         Command::Restore(arguments) => restore::run(arguments),

@@ -20,11 +20,15 @@ use std::{
 use clap::Args;
 use spine_server::{
     Exit,
-    config::{Config, Mode},
+    config::{Config, ConfigError, Mode},
 };
 
 use self::layout::Layout;
-use super::{fail, on_one_thread, server::ServerArgs};
+use super::{
+    fail, on_one_thread,
+    server::{ServerArgs, serve},
+    summary,
+};
 
 /// Line of a server that has begun to serve.
 const READY: &str = "ready";
@@ -52,15 +56,7 @@ pub(crate) struct DevArgs {
 pub(crate) fn run(arguments: DevArgs, when_ready: impl FnOnce()) -> Exit {
     let DevArgs { servers, member, cluster_dir, server } = arguments;
     if servers == 1 {
-        let config = Config::resolve(Mode::Dev, server.options.clone(), server.config.as_deref());
-        // It would start empty beside that data.
-        if config.ok().and_then(|config| config.data_dir).is_some_and(|it| layout::log(&it, 1).exists()) {
-            return fail(
-                Exit::Usage,
-                &"--data-dir: it has the data of several servers; add --servers with their number",
-            );
-        }
-        return server.serve(Mode::Dev, when_ready);
+        return serve(|| single_config(&server), summary::print, async |_| when_ready());
     }
     let layout = match Layout::new(servers, server) {
         Ok(layout) => layout,
@@ -70,6 +66,16 @@ pub(crate) fn run(arguments: DevArgs, when_ready: impl FnOnce()) -> Exit {
         Some((number, directory)) => member::run(&layout, number, &directory),
         None => on_one_thread(supervisor::run(&layout)),
     }
+}
+
+/// Refuses the directory of a cluster: the server would start empty beside that data.
+fn single_config(given: &ServerArgs) -> Result<Config, ConfigError> {
+    let config = Config::resolve(Mode::Dev, given.options.clone(), given.config.as_deref())?;
+    if config.data_dir.as_ref().is_some_and(|directory| layout::log(directory, 1).exists()) {
+        let problem = "it has the data of several servers; add --servers with their number".to_owned();
+        return Err(ConfigError::Invalid { option: "--data-dir", problem });
+    }
+    Ok(config)
 }
 
 /// Prints a line. Unlike `println!`, it doesn't panic if nobody reads any more.

@@ -39,12 +39,13 @@ pub(crate) struct ServerArgs {
 }
 
 impl ServerArgs {
-    pub(crate) fn serve(mut self, mode: Mode, when_ready: impl FnOnce()) -> Exit {
-        if mode == Mode::Serve && self.options.data_dir.is_none() {
+    /// Runs `spine serve`.
+    pub(crate) fn serve(mut self) -> Exit {
+        if self.options.data_dir.is_none() {
             self.options.data_dir = spine_server::setup::default_identity(self.config.as_deref());
         }
-        let resolve = || Config::resolve(mode, self.options.clone(), self.config.as_deref());
-        serve(resolve, summary::print, async |_| when_ready())
+        let resolve = || Config::resolve(Mode::Serve, self.options.clone(), self.config.as_deref());
+        serve(resolve, summary::print, async |_| {})
     }
 }
 
