@@ -42,7 +42,7 @@ impl FindingMetrics {
         }
         let view = registry.newest_view(&Context::new(Dialect::Internal));
         let Ok(found) = overview::of(&view, registry, None, Some(upkeep), 0) else {
-            return self.by_subject.set(vec![("services".to_owned(), f64::NAN)]);
+            return self.by_subject.set_unknown();
         };
         let has = |severity| found.failures.iter().any(|it| it.severity == severity);
         let services = match () {

@@ -65,6 +65,10 @@ impl GaugeByName {
     pub(super) fn set(&self, values: Vec<(String, f64)>) {
         *self.values.lock() = values;
     }
+
+    pub(super) fn set_unknown(&self) {
+        self.values.lock().iter_mut().for_each(|(_, value)| *value = f64::NAN);
+    }
 }
 
 impl EncodeMetric for GaugeByName {
