@@ -191,6 +191,8 @@ fn the_ui_goes_on_with_another_server_and_after_idle_connections() {
     let hung = TcpListener::bind((host, 0)).unwrap();
     let line = format!("ui --url http://{} --timeout 100ms", hung.local_addr().unwrap());
     user.fails(&line, 1, "no answer within 100ms");
+    let line = format!("ui --url http://{},http://{host}:8510 --timeout 5s", hung.local_addr().unwrap());
+    Running::start(&user, &line).line("http://127.0.0.1:", 1);
 }
 
 #[test]

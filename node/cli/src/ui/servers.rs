@@ -146,10 +146,12 @@ async fn known_ports(connection: &Connection, client: &Client) -> Result<Vec<Htt
         let new = port.filter(|port| !ports.contains(port));
         ports.extend(new);
     }
-    if ports.is_empty() && is_local && client.host().is_some() {
-        // The agent of this host passes the UI on.
-        let address = HostPort::new(defaults::BIND_HOST, defaults::HTTP_PORT);
-        ports.push(HttpPort { address, has_tls: false });
+    if ports.is_empty() && !has_tls && client.host().is_some() {
+        // The agent of this host passes the UI on. If it has moved one port, the other may be a stranger's.
+        let agents = client.servers().into_iter().filter_map(|address| address.parse::<HostPort>().ok());
+        let usual = agents.filter(|agent| agent.is_loopback() && agent.port == defaults::GRPC_PORT);
+        let http = usual.map(|agent| HostPort::new(&agent.host, defaults::HTTP_PORT));
+        ports.extend(http.map(|address| HttpPort { address, has_tls }));
     }
     if ports.is_empty() {
         let problem = "no HTTP port of the servers is known that this machine can use; name one with --url";
