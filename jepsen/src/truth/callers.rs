@@ -188,15 +188,15 @@ impl Callers {
             calls.tick().await;
             let response = http.get(format!("http://127.0.0.1:{UPSTREAM_PORT}/")).send().await;
             let failure = response.and_then(reqwest::Response::error_for_status).err();
+            let has_instance = !living.expected(MESH_SERVICE, false).required.is_empty();
             // A service that has lost all its instances gets calls again once a check has found one of them.
-            if living.expected(MESH_SERVICE, false).required.is_empty() {
+            if !has_instance {
                 excused_until = Instant::now() + CHECK_INTERVAL;
             }
-            let failure = failure.filter(|_| Instant::now() >= excused_until);
             let mut tally = self.0.lock();
             tally.calls += 1;
-            tally.is_last_call_failed = failure.is_some();
-            if let Some(failure) = failure {
+            tally.is_last_call_failed = has_instance && failure.is_some();
+            if let Some(failure) = failure.filter(|_| Instant::now() >= excused_until) {
                 tally.failed_calls += 1;
                 tally.note(&format!("call through Envoy: {failure}"));
             }
