@@ -48,7 +48,11 @@ fn a_broken_url_takes_no_last_instance_and_failed_connections_lead_to_the_failov
     // The checks of the applications still pass.
     drop((a1, a2));
     assert_eq!(api.calls(20), [("spare".into(), 20)].into());
-    await_stat(admin, "cluster.api.outlier_detection.ejections_active", 2);
+    // Envoy may take a second to act on the first ejection. Only then does the other instance get calls.
+    until_true("both instances are ejected", WITHIN, || {
+        assert_eq!(api.calls(1), [("spare".into(), 1)].into());
+        stat(admin, "cluster.api.outlier_detection.ejections_active") == Some(2)
+    });
     drop(spare);
     assert_eq!(api.calls(3), [("503".into(), 3)].into());
     until_true("the circuit is open", WITHIN, || {
