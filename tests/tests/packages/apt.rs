@@ -14,7 +14,7 @@ use std::{
 use spine_testbed::process::Process;
 use spine_tests::{
     compat::{self, must, output},
-    wait,
+    release, wait,
 };
 use spine_x::package;
 
@@ -175,11 +175,11 @@ fn after_the_installation_init_sets_up_a_secure_server() {
 
 /// Dpkg would replace the file of a user who hasn't edited it, and interrupt the upgrade of one who has.
 #[test]
-fn the_conffiles_are_those_of_release_0_4() {
+fn the_conffiles_are_those_of_the_previous_release() {
     let place = tempfile::tempdir().unwrap();
-    let folders = [old_release::deploy(place.path()), repository().join("deploy")];
-    for file in ["debian/conffiles", "spine.toml", "systemd/spine-agent.default"] {
-        let [old, new] = folders.each_ref().map(|deploy| fs::read_to_string(deploy.join(file)).unwrap());
+    let roots = [old_release::package_sources(&release::previous(), place.path()), repository().into()];
+    for file in ["deploy/debian/conffiles", "deploy/spine.toml", "deploy/systemd/spine-agent.default"] {
+        let [old, new] = roots.each_ref().map(|root| fs::read_to_string(root.join(file)).unwrap());
         assert_eq!(new, old, "{file}");
     }
 }
