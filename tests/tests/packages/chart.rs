@@ -289,7 +289,7 @@ fn a_second_service_reaches_servers_without_a_quorum() {
     assert_eq!(ready.get("publishNotReadyAddresses"), None);
     assert_eq!((&stale["publishNotReadyAddresses"], &stale["selector"]), (&true.into(), &ready["selector"]));
     let ports: Vec<_> = items(&stale["ports"]).map(|port| text(&port["name"])).collect();
-    assert_eq!(ports, ["https", "dns-tcp", "dns-udp"]);
+    assert_eq!(ports, ["http", "https", "dns-tcp", "dns-udp"]);
     let names =
         items(&release.container()["env"]).find(|it| it["name"] == "SPINE_CERTIFICATE_NAMES").unwrap();
     assert!(text(&names["value"]).contains(",spine-stale,spine-stale."), "{names}");
