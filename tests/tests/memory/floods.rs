@@ -1,4 +1,4 @@
-//! Floods of watches, large puts and idle connections, at the leader and at the agent.
+//! Floods of watches, long values, large puts and idle connections, at the leader and at the agent.
 
 use std::{
     net::SocketAddr,
@@ -12,7 +12,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures::future::join_all;
 use rustix::process::{Resource, getrlimit};
-use serde_json::json;
+use serde_json::{Value, json};
 use spine_proto::v1;
 use tokio::{sync::Semaphore, task::JoinSet, time::sleep};
 
@@ -35,6 +35,8 @@ const SERVER_CONNECTIONS: usize = 10_000;
 const AGENT_CONNECTIONS: usize = 2_000;
 /// Size of the value with which all watches wake up.
 const WATCHED_BYTES: usize = 16 << 10;
+/// Connections that each get a long value.
+const READERS_OF_LONG_VALUES: usize = 1_000;
 /// Time without progress after which a flood counts as arrived.
 const QUIET_FOR: Duration = Duration::from_millis(600);
 /// Longest wait for that.
@@ -115,6 +117,37 @@ pub(crate) fn watches(site: &mut Site) {
             affordable(site, connections),
             1,
         ));
+    }
+}
+
+/// Sends a long value to many streams that have a connection each. Neither may keep its size afterwards.
+pub(crate) fn long_values(site: &mut Site) {
+    let leader = site.server(site.cluster.leader());
+    let (election, key) = ("long", "long/1");
+    let write =
+        |bytes| site.ask(Port::Grpc, &fill::put(Port::Grpc, key, bytes)).must("a put beside the streams");
+    let post = |path, body: Value| Request::http("POST", path, body.to_string());
+    let watch = |key: &str| json!({"create_request": {"key": key}});
+    let native = Request::json("spine.v1.Watch/Watch", json!({"topics": [{"keys": {"key": key}}]}));
+    let floods = [
+        ("native watches", Port::Grpc, native),
+        ("watches of etcd", Port::Etcd, Request::json("etcdserverpb.Watch/Watch", watch(key))),
+        ("observers", Port::Etcd, Request::json("v3electionpb.Election/Observe", json!({"name": election}))),
+        ("watches of etcd's gateway", Port::Etcd, post("/v3/watch", watch(&BASE64_STANDARD.encode(key)))),
+        (
+            "observers of etcd's gateway",
+            Port::Etcd,
+            post("/v3/election/observe", json!({"name": BASE64_STANDARD.encode(election)})),
+        ),
+    ];
+    for (name, port, request) in floods {
+        write(WATCHED_BYTES);
+        let flood =
+            Flood::begin(site, name, leader, port, &request, affordable(site, READERS_OF_LONG_VALUES), 1);
+        flood.await_quiet(site);
+        write(PUT_BYTES);
+        flood.await_quiet(site);
+        flood.end(site);
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `crowds` | sends each from 50 clients, of which most are slow or stop reading |
 //! | `old-states` | overwrites the state while clients that have stopped reading hold earlier ones |
 //! | `watches`, `puts`, `connections` | floods the leader and the agent |
+//! | `long-values` | sends a long value to 1,000 streams of each kind, which have a connection each |
 //! | `commands` | runs `kv list`, `kv export`, `kv import` (of at most 10,000 keys) and `snapshot save` |
 //! | `restore` | saves, overwrites, and restores into the running cluster |
 //! | `restart` | kills each server, and starts it again |
@@ -73,12 +74,13 @@ struct Step {
     run: fn(&mut Site),
 }
 
-const STEPS: [Step; 13] = [
+const STEPS: [Step; 14] = [
     Step { name: "lists", run: lists::read_in_each_dialect },
     Step { name: "alone", run: reads::alone },
     Step { name: "crowds", run: reads::crowds },
     Step { name: "old-states", run: reads::hold_old_states },
     Step { name: "watches", run: floods::watches },
+    Step { name: "long-values", run: floods::long_values },
     Step { name: "puts", run: floods::puts },
     Step { name: "connections", run: floods::connections },
     Step { name: "commands", run: commands::run_all },

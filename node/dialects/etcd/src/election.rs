@@ -2,6 +2,7 @@
 //! client libraries use, so their own locks and these exclude each other.
 
 use bytes::Bytes;
+use prost::Message;
 use spine_core::{
     ChangesFrom, Compare, KeyRange, Operand, QueuePlace, Rejection, Relation, Revision,
     etcd::{KeyDelete, KeyOp, KeyPut, LeaseChoice, NestedTxn, TxnResult},
@@ -11,6 +12,7 @@ use spine_etcd_proto::{etcdserverpb::LeaseGrantRequest, mvccpb::KeyValue, v3elec
 use spine_registry::{
     Read,
     limits::LOCK_WAIT_MAX,
+    memory::{SHORT_MESSAGE_BYTES, Use},
     queue::{PlaceAttempt, Queue},
 };
 use tokio::time::Instant;
@@ -163,12 +165,21 @@ pub(crate) async fn observe(call: Call, request: pb::LeaderRequest, mut out: Out
         drop(view);
         if kv.is_some() && kv != sent {
             sent.clone_from(&kv);
-            out.push(&pb::LeaderResponse { header, kv }).await?;
-            out.flush().await?;
+            send_leader(&call, &mut out, &pb::LeaderResponse { header, kv }).await?;
         }
         if is_newest {
             subscription.changed().await?;
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// Sends a response to an observer. A long one waits for room, because each observer gets a copy of its own.
+async fn send_leader(call: &Call, out: &mut Outbox, response: &pb::LeaderResponse) -> Result<()> {
+    let _reserved = match call.encoding.memory(response.encoded_len()) {
+        ..=SHORT_MESSAGE_BYTES => None,
+        bytes => Some(call.api.memory().reserve(&call.client(), Use::Responses, bytes).await?),
+    };
+    out.push(response).await?;
+    out.flush().await
 }

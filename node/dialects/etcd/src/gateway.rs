@@ -26,7 +26,7 @@ use crate::{
     call::Api,
     encoding::{Encoding, to_json},
     limits,
-    messages::{Deframer, Requests, in_task},
+    messages::{Deframer, Requests, in_task, once_there_is_room},
     methods::{MethodId, Shape},
     status::{CallError, Result},
 };
@@ -85,6 +85,7 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
     }
     let client = responses.cx.as_ref().map_or(Client::Others, |cx| Client::of(&*api.registry, cx));
     let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX, None);
+    let memory = api.memory().clone();
     let texts = messages
         .and_then(move |message| streamed_json(api.clone(), client.clone(), output.clone(), message))
         .boxed();
@@ -95,6 +96,7 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
             Err(CallError(status)) => (stream_error(&status).into_bytes(), None),
         })
     });
+    let lines = lines.then(move |line| once_there_is_room(memory.clone(), line.into()));
     Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)))
 }
 

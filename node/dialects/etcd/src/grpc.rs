@@ -9,7 +9,7 @@ use std::{
 
 use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use http::{HeaderMap, HeaderValue, header::CONTENT_TYPE};
 use http_body::Frame;
 use tonic::{Status, metadata::GRPC_CONTENT_TYPE};
@@ -18,8 +18,9 @@ use crate::{
     call::Api,
     encoding::Encoding,
     limits,
-    messages::{Deframer, Requests},
-    methods::{CountedResponses, MethodId},
+    messages::{Deframer, Requests, once_there_is_room},
+    methods::{MethodId, Shape},
+    status::CallError,
 };
 
 pub(crate) fn is_grpc(request: &Request) -> bool {
@@ -42,20 +43,24 @@ pub(crate) async fn answer(api: Arc<Api>, request: Request) -> Response {
     let requests =
         |meter| Requests::new(Deframer::new(bytes, limits::MESSAGE_BYTES_MAX, Some(meter)).boxed());
     let connection = head.extensions.remove().unwrap_or_default();
-    match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
+    let memory = api.memory().clone();
+    let body = match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
+        Ok(responses) if method.method().shape == Shape::Unary => Body::new(GrpcBody(Some(responses))),
         Ok(responses) => {
-            let mut response = Response::new(Body::new(GrpcBody(Some(responses))));
-            response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-            response
+            let pieces = responses.and_then(move |piece| once_there_is_room(memory.clone(), piece).map(Ok));
+            Body::new(GrpcBody(Some(pieces.boxed())))
         }
-        Err(error) => error.0.into_http(),
-    }
+        Err(error) => return error.0.into_http(),
+    };
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
 }
 
 /// Responses, followed by their status.
-struct GrpcBody(Option<CountedResponses>);
+struct GrpcBody<S>(Option<S>);
 
-impl http_body::Body for GrpcBody {
+impl<S: Stream<Item = Result<Bytes, CallError>> + Unpin> http_body::Body for GrpcBody<S> {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -295,6 +295,17 @@ impl Drop for Responses {
     }
 }
 
+/// Holds a long piece of a stream back until there is room among the unsent responses. One event may go to
+/// thousands of streams, and all of them at once would have connections closed whose clients read well.
+pub(crate) async fn once_there_is_room(memory: Budget, piece: Bytes) -> Bytes {
+    let bytes = piece.len() as u64;
+    if bytes > SHORT_MESSAGE_BYTES {
+        let _waiting = memory.count(Use::Responses, bytes);
+        memory.wait_to_send(bytes).await;
+    }
+    piece
+}
+
 /// Writing end of a call's responses. It collects small messages, and waits while the client doesn't read.
 pub(crate) struct Outbox {
     sender: mpsc::Sender<QueuedPiece>,

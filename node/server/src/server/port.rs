@@ -197,6 +197,11 @@ impl BoundPort {
             .header_read_timeout(HEAD_TIME_MAX)
             .max_buf_size(HEAD_BYTES_MAX as usize)
             .max_headers(HEADERS_MAX);
+        if self.protocol == Protocol::Etcd {
+            // Otherwise hyper copies each chunk into a buffer that keeps its size for as long as the connection
+            // lasts, and the gateway's chunks are whole messages.
+            server.http1().writev(true);
+        }
         server
             .http2()
             .timer(TokioTimer::new())

@@ -1,6 +1,9 @@
 //! Requests and responses at a server with little memory.
 
-use spine_etcd_proto::etcdserverpb::{self as pb, request_op::Request};
+use spine_etcd_proto::{
+    etcdserverpb::{self as pb, request_op::Request},
+    v3electionpb::{LeaderRequest, election_client::ElectionClient},
+};
 use spine_registry::{
     Registry,
     limits::MEMORY_WAIT_MAX,
@@ -10,7 +13,7 @@ use tonic::Code;
 
 use crate::{
     ranges::{everything, filled},
-    server::{TestServer, put},
+    server::{TestServer, put, settled},
     watches::Watches,
 };
 
@@ -90,4 +93,49 @@ async fn a_watcher_whose_events_get_no_room_is_told_to_read_again_and_the_others
     assert_eq!((ended.watch_id, ended.canceled, ended.compact_revision), (0, true, revision + 1));
     server.put("short", 1).await;
     assert_eq!(watches.next().await.unwrap().watch_id, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_waits_for_room_for_a_long_value_and_ends_if_there_is_none() {
+    let server = TestServer::new().await;
+    server.put("boss/1", 1).await;
+    let request = LeaderRequest { name: "boss".into() };
+    let mut leaders = ElectionClient::new(server.router.clone()).observe(request).await.unwrap().into_inner();
+    let mut next_length = async || {
+        let leader = settled(leaders.message()).await?.map_err(|error| error.code());
+        Some(leader.map(|leader| leader.unwrap().kv.unwrap().value.len()))
+    };
+    let taken = fill(&server, Use::Responses);
+    assert_eq!(next_length().await, Some(Ok(1)));
+    server.put("boss/1", 100_000).await;
+    assert_eq!(next_length().await, None);
+    drop(taken);
+    assert_eq!(next_length().await, Some(Ok(100_000)));
+
+    let _taken = fill(&server, Use::Responses);
+    server.put("boss/1", 200_000).await;
+    assert_eq!(next_length().await, None);
+    tokio::time::advance(MEMORY_WAIT_MAX).await;
+    assert_eq!(next_length().await, Some(Err(Code::ResourceExhausted)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_event_waits_for_room_among_the_unsent_responses_but_not_for_ever() {
+    let server = TestServer::new().await;
+    let mut watches = Watches::open(&server).await;
+    watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
+    assert!(watches.next().await.unwrap().created);
+    let taken = fill(&server, Use::Unsent);
+    server.put("a", 1).await;
+    assert_eq!(watches.next().await.unwrap().events.len(), 1);
+    server.put("a", 100_000).await;
+    assert_eq!(watches.next().await, None);
+    drop(taken);
+    assert_eq!(watches.next().await.unwrap().events.len(), 1);
+
+    let _taken = fill(&server, Use::Unsent);
+    server.put("a", 100_000).await;
+    assert_eq!(watches.next().await, None);
+    tokio::time::advance(MEMORY_WAIT_MAX).await;
+    assert_eq!(watches.next().await.unwrap().events.len(), 1);
 }
