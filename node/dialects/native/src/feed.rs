@@ -79,6 +79,8 @@ async fn follow(State(FeedApi { registry, host, dialect }): State<FeedApi>, requ
     ([(CONTENT_TYPE, "application/grpc")], unbuffered::body(&memory, messages)).into_response()
 }
 
+impl unbuffered::StreamMessage for FollowResponse {}
+
 /// State of a stream between two messages.
 struct Call {
     registry: Arc<dyn Registry>,

@@ -14,6 +14,8 @@ pub const GRPC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 pub const OBSERVE_PROGRESS: Duration = Duration::from_secs(10);
 /// Topics of one native watch.
 pub const WATCH_TOPICS_MAX: usize = 64;
+/// Events in one message of a native watch. It is above a batch's limit, so that only a very large request is cut.
+pub const WATCH_MESSAGE_EVENTS_MAX: usize = 2_000;
 /// Shortest interval of a native watch's messages without events.
 pub const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 /// Longest interval of a native watch's messages without events.

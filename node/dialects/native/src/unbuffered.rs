@@ -19,15 +19,33 @@ use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
-use spine_registry::memory::Budget;
+use spine_proto::v1;
+use spine_registry::memory::{Budget, SHORT_MESSAGE_BYTES, Use};
 use tonic::{Response, Status};
 
 /// Extension of a response: its real body. Extensions must be `Clone`.
 #[derive(Clone)]
 struct OwnBody(Arc<Mutex<Body>>);
 
+/// Message of such a stream.
+pub(super) trait StreamMessage: Message + 'static {
+    /// Memory that counts while it waits to be encoded. Long values don't, because they are those of the state.
+    fn own_bytes(&self) -> usize {
+        size_of_val(self)
+    }
+}
+
+impl StreamMessage for v1::LeaderResponse {}
+
+impl StreamMessage for v1::WatchResponse {
+    /// Each event takes the memory of the largest kind, which is many times the length of a short key's.
+    fn own_bytes(&self) -> usize {
+        self.events.capacity() * size_of::<v1::Event>()
+    }
+}
+
 /// Response with these messages.
-pub(super) fn response<M: Message + 'static>(
+pub(super) fn response<M: StreamMessage>(
     memory: &Budget,
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<BoxStream<'static, Result<M, Status>>> {
@@ -37,7 +55,7 @@ pub(super) fn response<M: Message + 'static>(
 }
 
 /// Body with these messages, up to the first error. A long one waits for room before it is encoded.
-pub(super) fn body<M: Message + 'static>(
+pub(super) fn body<M: StreamMessage>(
     memory: &Budget,
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Body {
@@ -46,7 +64,10 @@ pub(super) fn body<M: Message + 'static>(
         let status = match messages.next().await {
             Some(Ok(message)) => {
                 let length = message.encoded_len();
-                memory.wait_to_send(length as u64).await;
+                if length as u64 > SHORT_MESSAGE_BYTES {
+                    let _waiting = memory.count(Use::Responses, message.own_bytes() as u64);
+                    memory.wait_to_send(length as u64).await;
+                }
                 return Some((Frame::data(framed(&message, length).into()), Some((messages, memory))));
             }
             Some(Err(status)) => status,

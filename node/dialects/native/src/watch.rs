@@ -140,14 +140,15 @@ impl EventSender {
         Ok(true)
     }
 
-    /// Takes pending events for one message, up to its size limit, but at least one.
+    /// Takes pending events for one message, up to its limits, but at least one.
     fn message(&mut self) -> v1::WatchResponse {
         let mut events = Vec::new();
         let mut bytes = 0;
         while let Some(event) = self.pending.last() {
             let encoded = encode::event(event, self.with_before);
             bytes += encoded.encoded_len();
-            if bytes > limits::PAGE_BYTES_MAX && !events.is_empty() {
+            let is_full = bytes > limits::PAGE_BYTES_MAX || events.len() == limits::WATCH_MESSAGE_EVENTS_MAX;
+            if is_full && !events.is_empty() {
                 break;
             }
             events.push(encoded);

@@ -8,7 +8,10 @@ use spine_proto::v1::{
     self, admin_client::AdminClient, catalog_client::CatalogClient, event::Change, kv_client::KvClient,
     save_snapshot_response::Part, topic::Topic, watch_client::WatchClient,
 };
-use spine_registry::limits;
+use spine_registry::{
+    Registry, limits,
+    memory::{MemoryLimit, Use},
+};
 use tokio::time::Instant;
 use tonic::{Code, Request, Status, client::Grpc, service::Routes};
 use tonic_prost::ProstCodec;
@@ -191,6 +194,31 @@ async fn the_sizes_of_a_page_and_of_a_watch_message_are_limited() {
     let keys: Vec<_> =
         message.events.into_iter().filter(|event| matches!(event.change, Some(Change::Key(_)))).collect();
     assert!(keys.len() < 100 && fills(&keys, spine_native::limits::PAGE_BYTES_MAX), "{}", keys.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_events_of_a_watch_message_are_limited_and_count_while_it_waits_for_room() {
+    let most = spine_native::limits::WATCH_MESSAGE_EVENTS_MAX;
+    let (registry, routes) = served_here().await;
+    for n in 0..=most {
+        registry.put_here(format!("key/{n:05}").leak(), String::new()).await;
+    }
+    let topics = vec![v1::Topic { topic: Some(Topic::Keys(prefix("key/"))) }];
+    let request = v1::WatchRequest { topics, ..v1::WatchRequest::default() };
+    let mut told = WatchClient::new(routes.clone()).watch(request).await.unwrap().into_inner();
+    told.message().await.unwrap().unwrap();
+    let delete = v1::DeleteRequest { range: Some(prefix("key/")), guard: None };
+    KvClient::new(routes).delete(delete).await.unwrap();
+
+    let memory = registry.memory();
+    memory.set_limit(MemoryLimit::LEAST);
+    let taken = memory.count(Use::Unsent, memory.allowance(Use::Unsent));
+    assert!(tokio::time::timeout(Duration::from_secs(1), told.message()).await.is_err());
+    assert!(memory.used(Use::Responses) > (most * size_of::<v1::Event>()) as u64);
+    drop(taken);
+    for events in [most, 1] {
+        assert_eq!(told.message().await.unwrap().unwrap().events.len(), events);
+    }
 }
 
 fn everything(topics: usize) -> Vec<v1::Topic> {
