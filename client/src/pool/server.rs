@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU8, Ordering},
 };
 
 use tokio::time::{Instant, timeout_at};
@@ -19,6 +19,10 @@ use super::{
 };
 use crate::error::{Failure, Kind, was_cut_off};
 
+/// Highest count of [`Server::times_left`]. It is low, so that a server that was silent for long is tried again as soon
+/// as the others are silent too.
+const TIMES_LEFT_MAX: u8 = 2;
+
 /// Server. Until a name is looked up, one of these stands for all its servers.
 #[derive(Debug)]
 pub(super) struct Server {
@@ -32,6 +36,7 @@ pub(super) struct Server {
     has_answered: AtomicBool,
     /// Set from a failure to the next answer.
     has_failed: AtomicBool,
+    times_left: AtomicU8,
     silence: Mutex<Silence>,
 }
 
@@ -60,6 +65,7 @@ impl Server {
             connections: Connections::new(connector),
             has_answered: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
+            times_left: AtomicU8::new(0),
             silence: Mutex::default(),
         }
     }
@@ -78,12 +84,23 @@ impl Server {
     pub(super) fn answered(&self) {
         self.has_answered.store(true, Ordering::Relaxed);
         self.has_failed.store(false, Ordering::Relaxed);
+        self.times_left.store(0, Ordering::Relaxed);
         self.silence().answered(Instant::now());
     }
 
     /// Records a failure. Returns true if it is the first since an answer.
     pub(super) fn failed(&self) -> bool {
         !self.has_failed.swap(true, Ordering::Relaxed)
+    }
+
+    /// Records that calls now start at another server.
+    pub(super) fn left(&self) {
+        self.times_left.store((self.times_left() + 1).min(TIMES_LEFT_MAX), Ordering::Relaxed);
+    }
+
+    /// Number of times that the server was [`left`](Self::left) since its last answer.
+    pub(super) fn times_left(&self) -> u8 {
+        self.times_left.load(Ordering::Relaxed)
     }
 
     pub(super) fn silence(&self) -> MutexGuard<'_, Silence> {

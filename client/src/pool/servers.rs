@@ -210,14 +210,20 @@ impl Servers {
     }
 
     /// Records that a server has failed: the next call starts at another one. Returns that, if there is one.
+    ///
+    /// Calls with very short deadlines fail at sound servers too. So that they don't lead all others back to a hung
+    /// one again and again, the choice is the next of those that were left least often since their last answer.
     pub(super) fn failed(self: &Arc<Self>, server: &Server) -> Option<Arc<str>> {
         if server.name.needs_lookup {
             self.look_up(&server.name, LOOKUP_AGAIN_AFTER);
         }
         let list = self.list();
         let at = list.index_of(server)?;
-        let next = (at + 1) % list.len();
-        let _ = list.preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
+        let others = (1..list.len()).map(|step| (at + step) % list.len());
+        let next = others.min_by_key(|other| list.at(*other).times_left()).unwrap_or(at);
+        if list.preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+            server.left();
+        }
         let _ = list.leader.compare_exchange(at, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
         (next != at).then(|| list.at(list.preferred()).label.clone())
     }
@@ -367,6 +373,29 @@ mod tests {
         // An empty list of members is ignored.
         servers.learn([].into_iter());
         assert_eq!(addresses(&servers).len(), 4);
+    }
+
+    /// Lets the preferred server fail this many times. Those that are `sound` answer before. Returns them in turn.
+    fn visits(servers: &Arc<Servers>, sound: &[usize], failures: usize) -> Vec<usize> {
+        let list = servers.list();
+        let visit = |_| {
+            let at = list.preferred();
+            if sound.contains(&at) {
+                list.answered(at, Kind::Read, false, &MetadataMap::new());
+            }
+            servers.failed(list.at(at));
+            at
+        };
+        (0..failures).map(visit).collect()
+    }
+
+    #[tokio::test]
+    async fn a_silent_server_is_avoided_until_the_others_are_silent_too() {
+        let addresses = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"].map(String::from);
+        let servers = Servers::new(&addresses, &Tls::default(), NameLookup::default()).unwrap();
+        servers.list().preferred.store(0, Ordering::Relaxed);
+        assert_eq!(visits(&servers, &[1, 2], 10), [0, 1, 2, 0, 1, 2, 1, 2, 1, 2]);
+        assert_eq!(visits(&servers, &[], 7), [1, 2, 0, 1, 2, 0, 1]);
     }
 
     #[tokio::test]
