@@ -160,7 +160,9 @@ fn fault(user: &User, server: &Server, own: Ipv4Addr, form: &str, file: &str) ->
 fn a_wrong_file_is_refused_by_its_name() {
     let user = User::new();
     let (server, own) = (user.serves(), own_host());
-    assert!(user.command("cp").args(["-R", "data", "copy"]).status().unwrap().success());
+    // The server may rename a file while it is copied.
+    let copy = || user.command("cp").args(["-R", "data/.", "copy"]).status().unwrap().success();
+    assert!(wait::until_true(PATIENCE, copy));
     File::create(user.file("huge.json")).unwrap().set_len(limits::KEY_IMPORT_BYTES_MAX + 1).unwrap();
     std::os::unix::fs::symlink("/dev/zero", user.file("endless.json")).unwrap();
     fs::write(user.file("seal"), [7; 32]).unwrap();
