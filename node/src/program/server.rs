@@ -1,10 +1,7 @@
 //! Life of a server process: its start, its reloads and its end.
 
 use std::{
-    future::pending,
-    mem::ManuallyDrop,
-    path::{Path, PathBuf},
-    pin::pin,
+    future::pending, io::ErrorKind, mem::ManuallyDrop, net::TcpListener, path::PathBuf, pin::pin,
     time::Duration,
 };
 
@@ -12,7 +9,7 @@ use clap::Args;
 use spine_replica::{Task, World, startup::data_directory::check_unused};
 use spine_server::{
     Exit,
-    config::{Config, ConfigError, Mode, Options},
+    config::{Config, ConfigError, HostPort, Mode, Options},
     core_dumps,
     server::{Server, Starting, systemd},
     telemetry,
@@ -89,15 +86,23 @@ pub(crate) fn serve(
             Ok(config) => config,
             Err(exit) => return exit,
         };
-        config.data_dir.iter().for_each(|directory| wait_until_unused(directory));
+        wait_until_released(&config);
     }
 }
 
-/// The threads of a start that was given up hold their directory for a moment. If they don't end, the next start
-/// says so.
+/// The threads of a start that was given up hold their directory and their port for a moment, and release them in
+/// any order. If they don't end, the next start says so.
 #[expect(clippy::disallowed_methods, reason = "no runtime exists between two starts")]
-fn wait_until_unused(directory: &Path) {
-    let attempts = (0..30).take_while(|_| check_unused(directory).is_err());
+fn wait_until_released(config: &Config) {
+    let is_bound = |address: &HostPort| {
+        let bound = TcpListener::bind((address.host.as_str(), address.port));
+        bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    let is_held = || {
+        config.data_dir.iter().any(|directory| check_unused(directory).is_err())
+            || config.peer.iter().any(|peer| is_bound(&peer.bind) || peer.further.iter().any(is_bound))
+    };
+    let attempts = (0..30).take_while(|_| is_held());
     attempts.for_each(|_| std::thread::sleep(MOVE_CHECK_INTERVAL));
 }
 
