@@ -269,7 +269,7 @@ async fn the_progress_interval_of_a_watch_is_limited() {
 #[tokio::test(start_paused = true)]
 async fn a_watch_fails_if_there_are_too_many_waiters() {
     let (registry, routes) = served_here().await;
-    let hub = spine_registry::Registry::hub(&*registry);
+    let hub = registry.hub();
     let parked: Vec<_> =
         (0..limits::WAITERS_MAX).map(|_| hub.enroll(&[spine_core::Topic::Nodes]).unwrap()).collect();
     let mut told = watch(routes, everything(1), 0).await.unwrap();
