@@ -27,7 +27,7 @@ impl Site {
         self.until_logged(machine, "· ready");
     }
 
-    /// Lets the other two servers join the first.
+    /// Lets the other two servers join the first, and waits until they vote. Before that, the cluster survives no fault.
     pub(crate) fn add_servers(&mut self, options: &str) {
         for server in &SERVERS[1..] {
             let invitation = self.invite("n1", "server", "");
@@ -36,6 +36,7 @@ impl Site {
         for server in &SERVERS[1..] {
             self.until_logged(server, "· ready");
         }
+        self.until_printed("n1", "spine members | grep -cw votes", &SERVERS.len().to_string());
     }
 
     pub(crate) fn invite(&mut self, machine: &str, role: &str, options: &str) -> String {
