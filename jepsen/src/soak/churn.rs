@@ -150,6 +150,10 @@ impl Churn {
         &self.machines[turn % self.servers]
     }
 
+    pub(super) fn agents(&self) -> &[Machine] {
+        &self.machines[self.servers..]
+    }
+
     async fn count_round(self: Arc<Self>, kind: RoundKind, turn: usize) {
         let result = within(ROUND_WITHIN, self.round(kind, turn)).await;
         let mut rounds = self.rounds.lock();
@@ -169,8 +173,7 @@ impl Churn {
         let name = &self.new_name();
         let dialect = Dialect::ALL[turn % Dialect::ALL.len()];
         let server = self.server(turn / Dialect::ALL.len());
-        let agents = &self.machines[self.servers..];
-        let agent = &agents[turn % agents.len()];
+        let agent = &self.agents()[turn % self.agents().len()];
         let any = &self.machines[turn % self.machines.len()];
         let at = if dialect == Dialect::Etcd { server } else { any };
         match kind {

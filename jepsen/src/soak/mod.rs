@@ -66,6 +66,7 @@ pub fn run(binary: &Path, directory: &Path, time: Duration) -> io::Result<SoakRe
     let prepared = runtime.block_on(setup::prepare(&churn));
     prepared.map_err(|failure| io::Error::other(format!("the setup failed: {}", failure.into_text())))?;
     churn.start(runtime.handle());
+    runtime.spawn(setup::fill_last_lists(Arc::clone(&churn)));
 
     let mut file = File::create_new(directory.join(SAMPLES))?;
     let start = Instant::now();

@@ -1,9 +1,10 @@
 //! Settings of a soak's cluster, and the warm-up that fills the histories which the load fills too slowly.
 
-use std::iter;
+use std::{iter, sync::Arc, time::Duration};
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::{
     churn::{Churn, put},
@@ -28,6 +29,10 @@ const NODE: &str = "warm-up";
 /// first one is full.
 const LOG_BYTES: usize = 72 << 20;
 const VALUE_BYTES: usize = 256 << 10;
+/// Empty lists that fill the 16 MiB in which an agent keeps its last lists, at 512 bytes each.
+const LAST_LISTS: usize = 32 << 10;
+/// An agent follows 1,024 lists, and gives one up for another after 14 s. It would keep none of those that come faster.
+const LIST_EVERY: Duration = Duration::from_millis(15);
 
 /// Creates what the load needs, and warms the cluster up.
 pub(super) async fn prepare(churn: &Churn) -> Result<(), Failure> {
@@ -53,6 +58,19 @@ pub(super) async fn prepare(churn: &Churn) -> Result<(), Failure> {
         json!({ "Service": { "Verb": verb, "Node": NODE, "Service": service } })
     };
     leave_tombstones(churn, consul, service).await
+}
+
+/// Watches new names at each agent, until their lists fill its last lists. That takes ten minutes, so it runs beside
+/// the load.
+pub(super) async fn fill_last_lists(churn: Arc<Churn>) {
+    for _ in 0..LAST_LISTS {
+        let path = format!("/health/service/{}?index=1&wait=1ms", churn.new_name());
+        for agent in churn.agents() {
+            // The load adds more lists than failures leave out, and its own rounds show an agent that fails.
+            let _ = agent.client.consul.exchange(Method::GET, &path, String::new()).await;
+        }
+        sleep(LIST_EVERY).await;
+    }
 }
 
 /// Creates and deletes rows with new names, until no further tombstone of their kind is kept.
