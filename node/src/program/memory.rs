@@ -25,11 +25,18 @@ const PURGE_DELAY_OPTION: c_int = 15;
 const PURGE_DELAY_MS: c_long = 10;
 
 #[expect(unsafe_code, reason = "the crate `mimalloc` has no safe form of these functions")]
-// SAFETY: these are the signatures in mimalloc.h, and they take no pointer. Any thread may collect. An option is a
-// plain number, which is set once at the start of the program.
+// SAFETY: these are the signatures in mimalloc.h, and they take no pointer. Any thread may collect, or ask for a
+// size. An option is a plain number, which is set once at the start of the program.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_good_size(size: usize) -> usize;
     safe fn mi_option_set_default(option: c_int, value: c_long);
+}
+
+/// True if the build lacks the flag for mimalloc in `.cargo/config.toml`, which `cargo install --git` doesn't read.
+pub(super) fn packs_large_blocks() -> bool {
+    // A packed block grows to its size class. Any other grows to whole pages of 4, 16 or 64 KiB, which never make 160.
+    mi_good_size(129 << 10) == 160 << 10
 }
 
 /// Starts the thread that returns free pages. A large amount takes too long for a thread of a runtime.

@@ -94,6 +94,7 @@ fn consuls_command_line_starts_a_server_that_fills_no_files_in_advance() {
     server.out_line("agent: Consul agent running!");
     let advice = "cargo install --locked --path node";
     assert_eq!(server.process.output().contains(advice), env!("BUILD_OPT_LEVEL") == "0");
+    assert!(!server.process.output().contains("CFLAGS"), "the build has the flag for mimalloc");
     // Only root may read a server's `/proc/PID/io`.
     let usage = Command::new("du").args(["-sk", data]).output().unwrap();
     let kib: u64 = String::from_utf8_lossy(&usage.stdout).split('\t').next().unwrap().parse().unwrap();
