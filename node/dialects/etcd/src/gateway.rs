@@ -96,6 +96,9 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
             Err(CallError(status)) => (stream_error(&status).into_bytes(), None),
         })
     });
+    if !id.method().broadcasts() {
+        return Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)));
+    }
     let lines = lines.then(move |line| once_there_is_room(memory.clone(), line.into()));
     Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)))
 }

@@ -19,7 +19,7 @@ use crate::{
     encoding::Encoding,
     limits,
     messages::{Deframer, Requests, once_there_is_room},
-    methods::{MethodId, Shape},
+    methods::MethodId,
     status::CallError,
 };
 
@@ -43,14 +43,16 @@ pub(crate) async fn answer(api: Arc<Api>, request: Request) -> Response {
     let requests =
         |meter| Requests::new(Deframer::new(bytes, limits::MESSAGE_BYTES_MAX, Some(meter)).boxed());
     let connection = head.extensions.remove().unwrap_or_default();
-    let memory = api.memory().clone();
-    let body = match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
-        Ok(responses) if method.method().shape == Shape::Unary => Body::new(GrpcBody(Some(responses))),
-        Ok(responses) => {
-            let pieces = responses.and_then(move |piece| once_there_is_room(memory.clone(), piece).map(Ok));
-            Body::new(GrpcBody(Some(pieces.boxed())))
-        }
+    let memory = method.method().broadcasts().then(|| api.memory().clone());
+    let responses = match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
+        Ok(responses) => responses,
         Err(error) => return error.0.into_http(),
+    };
+    let body = if let Some(memory) = memory {
+        let pieces = responses.and_then(move |piece| once_there_is_room(memory.clone(), piece).map(Ok));
+        Body::new(GrpcBody(Some(pieces.boxed())))
+    } else {
+        Body::new(GrpcBody(Some(responses)))
     };
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);

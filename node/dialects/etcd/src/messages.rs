@@ -296,7 +296,8 @@ impl Drop for Responses {
 }
 
 /// Holds a long piece of a stream back until there is room among the unsent responses. One event may go to
-/// thousands of streams, and all of them at once would have connections closed whose clients read well.
+/// thousands of streams, and all of them at once would have connections closed whose clients read well. Snapshots and
+/// ranges don't wait so: they keep an old state meanwhile, and each piece would wait anew.
 pub(crate) async fn once_there_is_room(memory: Budget, piece: Bytes) -> Bytes {
     let bytes = piece.len() as u64;
     if bytes > SHORT_MESSAGE_BYTES {

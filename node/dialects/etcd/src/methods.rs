@@ -264,6 +264,11 @@ impl Method {
     pub(crate) fn names(&self) -> (&'static str, &'static str) {
         self.path[1..].split_once('/').expect("each path has two parts")
     }
+
+    /// True if one change can send a long value to all of its calls at once.
+    pub(crate) fn broadcasts(&self) -> bool {
+        matches!(self.names().1, "Watch" | "Observe")
+    }
 }
 
 /// Responses of a call, which counts as handled when they are dropped.

@@ -139,3 +139,13 @@ async fn a_long_event_waits_for_room_among_the_unsent_responses_but_not_for_ever
     tokio::time::advance(MEMORY_WAIT_MAX).await;
     assert_eq!(watches.next().await.unwrap().events.len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_streamed_range_does_not_wait_for_room_among_the_unsent_responses() {
+    let server = filled().await;
+    let _taken = fill(&server, Use::Unsent);
+    let began = tokio::time::Instant::now();
+    let mut stream = server.kv().range_stream(everything()).await.unwrap().into_inner();
+    while stream.message().await.unwrap().is_some() {}
+    assert!(began.elapsed() < MEMORY_WAIT_MAX);
+}
