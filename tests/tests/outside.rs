@@ -235,7 +235,10 @@ impl NewCrate {
     fn cargo(&self, arguments: &[&str]) -> String {
         let mut cargo = cargo();
         cargo.args(arguments).env("CARGO_TARGET_DIR", shared_target());
-        self.run(cargo.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS"))
+        for flags in ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "HOST_CFLAGS", "TARGET_CFLAGS"] {
+            cargo.env_remove(flags);
+        }
+        self.run(&mut cargo)
     }
 
     /// Runs a program that must succeed in the crate's directory, and returns its standard output.
