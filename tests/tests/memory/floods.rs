@@ -56,6 +56,8 @@ struct Progress {
     events: AtomicUsize,
     /// Responses that have begun with a success.
     accepted: AtomicUsize,
+    /// Responses that have had as many bytes as a long value.
+    long: AtomicUsize,
     ended: Mutex<Vec<Answer>>,
 }
 
@@ -146,6 +148,7 @@ pub(crate) fn long_values(site: &mut Site) {
             Flood::begin(site, name, leader, port, &request, affordable(site, READERS_OF_LONG_VALUES), 1);
         flood.await_quiet(site);
         write(PUT_BYTES);
+        flood.await_long_value(site);
         flood.await_quiet(site);
         flood.end(site);
     }
@@ -233,6 +236,19 @@ impl Flood {
         });
     }
 
+    /// Waits until half of the accepted streams have the long value. The server may end others for lack of room.
+    fn await_long_value(&self, site: &Site) {
+        let (began, wanted) = (Instant::now(), self.progress.accepted.load(Relaxed) / 2);
+        let served = || self.progress.long.load(Relaxed);
+        while served() < wanted && began.elapsed() < ANSWER_WITHIN {
+            site.run(async { sleep(Duration::from_millis(50)).await });
+        }
+        if served() < wanted {
+            site.journal
+                .fail(format!("only {} streams have the long value after {ANSWER_WITHIN:?}", served()));
+        }
+    }
+
     fn await_answers(&self, site: &Site) {
         let (began, open) = (Instant::now(), || self.requests - self.progress.ended.lock().unwrap().len());
         while open() > 0 && began.elapsed() < ANSWER_WITHIN {
@@ -281,8 +297,13 @@ async fn client(
         };
         progress.accepted.fetch_add(exchange.answer.is_success().into(), Relaxed);
         progress.events.fetch_add(1, Relaxed);
+        let mut is_long = false;
         while exchange.read().await {
             progress.events.fetch_add(1, Relaxed);
+            if !is_long && exchange.answer.bytes >= PUT_BYTES as u64 {
+                is_long = true;
+                progress.long.fetch_add(1, Relaxed);
+            }
         }
         progress.ended.lock().unwrap().push(exchange.answer);
     };
