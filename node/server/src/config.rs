@@ -11,6 +11,7 @@ mod clients;
 mod declare;
 mod dns;
 mod etcd;
+mod file;
 mod governance;
 mod history;
 mod memory;
@@ -49,13 +50,14 @@ pub use self::{
     clients::ClientLimits,
     dns::{DnsConfig, Recursor, ServiceTtl},
     etcd::EtcdConfig,
+    file::is_pipe,
     governance::{GovernanceConfig, Secret},
     options::Options,
     tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls, TlsVersion},
     values::{Founder, HostPort, Listen, LogFormat, LogLevel, OrAlways, OrOff, Span},
 };
 pub use crate::identity::ServerIdentity;
-use crate::unquoted::{toml_error, without_values};
+use crate::unquoted::without_values;
 
 /// Default values of options.
 pub mod defaults {
@@ -392,7 +394,7 @@ impl Config {
 
 /// Combines the flags with the file.
 pub(crate) fn combined(flags: Options, file: Option<&Path>) -> Result<Options, ConfigError> {
-    let in_file = file.map(|path| read_file(&at_home(path))).transpose()?;
+    let in_file = file.map(|path| file::read(&at_home(path))).transpose()?;
     Ok(with_home(flags.or(in_file.unwrap_or_default())))
 }
 
@@ -446,15 +448,6 @@ fn at_home(path: &Path) -> PathBuf {
         (Ok(below), Some(home)) if !path.exists() => home.join(below),
         _ => path.to_owned(),
     }
-}
-
-fn read_file(path: &Path) -> Result<Options, ConfigError> {
-    let text = crate::definitions::encoding::read(path)
-        .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-    toml::from_str(&text).map_err(|problem| ConfigError::File {
-        path: path.to_owned(),
-        problem: Box::new(toml_error(&text, &problem)),
-    })
 }
 
 fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {

@@ -28,7 +28,7 @@ const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Args, Debug)]
 pub(crate) struct ServerArgs {
     /// TOML file with settings of a server, named like the flags without the leading dashes. A flag overrides a
-    /// variable, and a variable overrides the file
+    /// variable, and a variable overrides the file. A pipe is read once
     #[arg(long, env = "SPINE_CONFIG", value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
     #[command(flatten)]

@@ -149,6 +149,8 @@ fn a_busy_port_and_options_of_one_server_get_a_clear_error() {
         error(&dev(host, &format!("--metrics-addr {host}:0")))
             .starts_with("2 error: --metrics-addr: with --servers")
     );
+    assert!(user.command("mkfifo").arg("pipe").status().unwrap().success());
+    assert!(error(&dev(host, "--config pipe")).starts_with("2 error: --config: a pipe can't be used"));
     assert!(error(&dev(host, "--data-dir .")).ends_with("give an empty directory"));
 }
 

@@ -67,6 +67,18 @@ fn setting_up_for_systemd_edits_the_packaged_file_only_if_it_succeeds() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the writer of a named pipe waits for its reader")]
+fn setting_up_reads_a_named_pipe_once() {
+    let user = User::new();
+    assert!(user.command("mkfifo").arg("pipe").status().unwrap().success());
+    let pipe = user.file("pipe");
+    let writer = std::thread::spawn(|| fs::write(pipe, "data-dir = 'piped'"));
+    user.succeeds("init --setup-only --config pipe --advertise 127.0.0.1");
+    writer.join().unwrap().unwrap();
+    assert!(user.file("piped/identity").is_dir());
+}
+
+#[test]
 fn setting_up_stores_all_addresses_of_a_port() {
     let user = User::new();
     let (host, second) = (own_host(), own_host());

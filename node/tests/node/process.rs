@@ -7,7 +7,13 @@
 )]
 
 use std::{
-    fs, io::Write, net::TcpStream, os::unix::net::UnixDatagram, path::Path, process::Command, time::Duration,
+    fs,
+    io::Write,
+    net::TcpStream,
+    os::{fd::AsRawFd, unix::net::UnixDatagram},
+    path::Path,
+    process::Command,
+    time::Duration,
 };
 
 use spine_fixtures::cluster::own_host;
@@ -128,6 +134,20 @@ fn a_hangup_reads_the_settings_again_and_ends_nothing() {
     server.signal(Signal::TERM);
     server.err_line("stopping");
     assert!(server.process.await_end(PATIENCE).unwrap().unwrap().success());
+}
+
+#[test]
+fn settings_from_a_pipe_hold_at_the_start_and_after_a_hangup() {
+    let directory = tempfile::tempdir().unwrap();
+    let (pipe, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(b"governance = 'open'\ndata-dir = 'data'").unwrap();
+    drop(writer);
+    let path = format!("/proc/{}/fd/{}", std::process::id(), pipe.as_raw_fd());
+    let mut server = Server::start(directory.path(), &["serve", "--config", &path], &[]);
+    server.out_line("ready");
+    assert!(directory.path().join("data/checkpoint").exists());
+    server.signal(Signal::HUP);
+    server.err_line("were read again");
 }
 
 #[test]

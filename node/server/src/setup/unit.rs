@@ -12,7 +12,7 @@ use rustix::{
 };
 use spine_identity::Error;
 
-use crate::config::{Options, combined};
+use crate::config::{Options, combined, is_pipe};
 
 /// Path of the server's configuration file.
 pub const CONFIG_FILE: &str = "/etc/spine/spine.toml";
@@ -35,11 +35,14 @@ pub struct EditedFile {
 }
 
 impl EditedFile {
-    /// Edits a file. `None` if it has none of the lines.
+    /// Edits a file. `None` if it has none of the lines, or is a pipe.
     ///
     /// # Errors
     /// The file can't be read or written.
     pub fn edit(path: &Path) -> Result<Option<Self>, Error> {
+        if is_pipe(path) {
+            return Ok(None);
+        }
         let failed = |source| Error::File { path: path.to_owned(), source };
         let before = crate::definitions::encoding::read(path).map_err(failed)?;
         let (mut text, mut lines) = (String::new(), Vec::new());

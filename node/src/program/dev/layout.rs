@@ -6,7 +6,7 @@ use std::{
 };
 
 use spine_server::config::{
-    Config, ConfigError, Endpoint, Founder, HostPort, Listen, Mode, Options, OrOff, defaults,
+    Config, ConfigError, Endpoint, Founder, HostPort, Listen, Mode, Options, OrOff, defaults, is_pipe,
 };
 
 use crate::program::server::ServerArgs;
@@ -25,6 +25,10 @@ pub(super) struct Layout {
 impl Layout {
     /// Validates the options, so that a mistake is reported once and before any process starts.
     pub(super) fn new(servers: u16, given: ServerArgs) -> Result<Self, ConfigError> {
+        if given.config.as_deref().is_some_and(is_pipe) {
+            let problem = "a pipe can't be used with --servers, because each server reads it; give a file";
+            return Err(ConfigError::Invalid { option: "--config", problem: problem.to_owned() });
+        }
         let single = Config::resolve(Mode::Dev, given.options.clone(), given.config.as_deref())?;
         let layout = Self { servers, given, single };
         layout.refuse_options_of_one_server()?;
