@@ -238,25 +238,16 @@ impl Flood {
 
     /// Waits until half of the accepted streams have the long value. The server may end others for lack of room.
     fn await_long_value(&self, site: &Site) {
-        let (began, wanted) = (Instant::now(), self.progress.accepted.load(Relaxed) / 2);
-        let served = || self.progress.long.load(Relaxed);
-        while served() < wanted && began.elapsed() < ANSWER_WITHIN {
-            site.run(async { sleep(Duration::from_millis(50)).await });
-        }
-        if served() < wanted {
-            site.journal
-                .fail(format!("only {} streams have the long value after {ANSWER_WITHIN:?}", served()));
-        }
+        let wanted = self.progress.accepted.load(Relaxed) / 2;
+        await_none(site, "further streams should have the long value", || {
+            wanted.saturating_sub(self.progress.long.load(Relaxed))
+        });
     }
 
     fn await_answers(&self, site: &Site) {
-        let (began, open) = (Instant::now(), || self.requests - self.progress.ended.lock().unwrap().len());
-        while open() > 0 && began.elapsed() < ANSWER_WITHIN {
-            site.run(async { sleep(Duration::from_millis(50)).await });
-        }
-        if open() > 0 {
-            site.journal.fail(format!("{} requests have no answer after {ANSWER_WITHIN:?}", open()));
-        }
+        await_none(site, "requests have no answer", || {
+            self.requests - self.progress.ended.lock().unwrap().len()
+        });
     }
 
     fn end(self, site: &Site) {
@@ -275,6 +266,17 @@ impl Flood {
             .map(|one| format!("{} {}", one.name, site.watchdog.usage(&one.name).peak >> 20));
         let peaks = peaks.collect::<Vec<_>>().join(", ");
         eprintln!("   {}: {accepted} accepted; ended: [{}]; MiB: {peaks}", self.name, tally(&ended));
+    }
+}
+
+/// Waits until a count is zero. Otherwise the test fails with the count, followed by `problem`.
+fn await_none(site: &Site, problem: &str, count: impl Fn() -> usize) {
+    let began = Instant::now();
+    while count() > 0 && began.elapsed() < ANSWER_WITHIN {
+        site.run(async { sleep(Duration::from_millis(50)).await });
+    }
+    if let left @ 1.. = count() {
+        site.journal.fail(format!("{left} {problem} after {ANSWER_WITHIN:?}"));
     }
 }
 
