@@ -24,7 +24,7 @@ Modules with connections: `transport`, `resolver`, `serving`, `lock` and `core`.
 under `aio`. They share `_pool` for kept connections, `_process` for forks, `_group` and `_sigterm` for the processes
 of an instance, and `_log`.
 
-Every name without an underscore stays in later releases, so a new internal one begins with an underscore.
+The names that the README shows stay in the next release. All others may change.
 """
 
 from .breaker import BreakerPolicy
