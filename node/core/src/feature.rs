@@ -201,11 +201,14 @@ pub enum Feature {
     AgentsReportMisses,
     /// Authorities record their creator, and a creator may be a person who has logged in with a browser.
     AllPeopleAreCreators,
+
+    /// The mode `all` can leave discovery public.
+    PublicDiscovery,
 }
 
 impl Feature {
     /// Any feature of the highest level.
-    pub(crate) const NEWEST: Self = Self::DryRunsNeedOpenMode;
+    pub(crate) const NEWEST: Self = Self::PublicDiscovery;
 
     /// First feature level that has this feature. It never changes after a release.
     pub const fn level(self) -> u32 {
@@ -301,6 +304,8 @@ impl Feature {
             | Self::SilentHostsLeaveLookups
             | Self::AgentsReportMisses
             | Self::AllPeopleAreCreators => 10,
+            // Release 0.8.0.
+            Self::PublicDiscovery => 11,
         }
     }
 }

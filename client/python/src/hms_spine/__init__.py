@@ -66,4 +66,4 @@ __all__ = [
     "SpineError",
     "Unavailable",
 ]
-__version__ = "0.7.0"
+__version__ = "0.8.0"
