@@ -22,7 +22,7 @@ use spine_cli::{
 };
 use spine_server::{Exit, probe};
 
-use self::program::{agent, dev, fail, on_one_thread, restore, server::ServerArgs, setup};
+use self::program::{agent, dev, fail, invitation, on_one_thread, restore, server::ServerArgs, setup};
 
 /// Service registry and configuration store: register, find and check services
 #[derive(Debug, Parser)]
@@ -61,11 +61,15 @@ enum Command {
 fn main() -> ExitCode {
     spine_cli::answer_watchdog();
     spine_cli::answer_envoy();
+    let typed = match invitation::command_line() {
+        Ok(typed) => typed,
+        Err(error) => return fail(Exit::Error, &error).into(),
+    };
     spine_storage::internal::hide_caught_panics();
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(help::without_shared_options(help::arrange(Program::command())));
     let local_config = std::env::var_os("CONSUL_LOCAL_CONFIG");
-    let line = match server_line(&command, std::env::args_os().collect(), local_config.as_deref()) {
+    let line = match server_line(&command, typed, local_config.as_deref()) {
         Ok(line) => line,
         Err(error) => return fail(Exit::Usage, &error).into(),
     };

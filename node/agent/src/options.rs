@@ -59,8 +59,7 @@ pub struct Options {
         help_heading = CLUSTER
     )]
     join: Vec<Secret>,
-    /// File with the invitation. It may also be in the variable `SPINE_INVITATION`. Both keep it out of the list
-    /// of processes
+    /// File with the invitation. The variable `SPINE_INVITATION` takes the invitation itself
     #[arg(long, env = "SPINE_INVITATION_FILE", value_name = "FILE", help_heading = CLUSTER)]
     invitation_file: Option<PathBuf>,
     /// Join with the invitation and exit. The systemd unit then runs the agent

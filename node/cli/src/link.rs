@@ -66,7 +66,7 @@ struct Add {
     /// Line that `spine invite cluster` has printed there [default: the variable `SPINE_INVITATION`]
     #[arg(conflicts_with = "invitation_file")]
     invitation: Option<String>,
-    /// File with the invitation, which keeps it out of the list of processes
+    /// File with the invitation
     #[arg(long, value_name = "FILE")]
     invitation_file: Option<PathBuf>,
     /// Reach the other cluster only through this TCP load balancer in front of its gRPC ports

@@ -24,7 +24,7 @@ pub(super) struct Add {
     /// Line that `spine invite operator` has printed [default: the variable `SPINE_INVITATION`]
     #[arg(conflicts_with_all = ["invitation_file", "Settings"])]
     invitation: Option<String>,
-    /// File with the invitation, which keeps it out of the list of processes
+    /// File with the invitation
     #[arg(long, value_name = "FILE", conflicts_with = "Settings")]
     invitation_file: Option<PathBuf>,
     /// Your name in the cluster [default: the one in the invitation, or your login name]
