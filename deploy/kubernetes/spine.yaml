@@ -26,14 +26,10 @@ spec:
         # As with kubeadm's etcd, the only credential is a certificate of etcd's CA.
         - --governance=open
         - --etcd-addr=127.0.0.1:2379,NODE_IP:2379
-        - --etcd-tls=require
         - --tls-cert=/etc/kubernetes/pki/etcd/server.crt
         - --tls-key=/etc/kubernetes/pki/etcd/server.key
+        # Each client needs a certificate of this CA, and the ports that aren't named here are off.
         - --tls-client-ca=/etc/kubernetes/pki/etcd/ca.crt
-        - --tls-client-auth=require
-        # All APIs share the keys. With their defaults, these two ports would give every Secret to every user of the node.
-        - --http-addr=off
-        - --grpc-addr=off
         - --peer-addr=NODE_IP:2380
         - --peer-tls=require
         - --peer-tls-cert=/etc/kubernetes/pki/etcd/peer.crt

@@ -320,6 +320,7 @@ impl Config {
             }
             None => options,
         };
+        let options = tls::with_defaults(options);
         check_governance(mode, &options)?;
         let name = name(&options)?;
         let founders = founders(&name, options.initial_cluster.as_deref())?;

@@ -178,7 +178,7 @@ impl Authority {
     /// The same, for clients with a certificate only.
     fn serve_certified_clients(&self, flags: &[&str]) -> Servers {
         let ca = format!("--tls-client-ca={}", self.path("ca.pem"));
-        self.serve(&[&["--etcd-tls=require", "--tls-client-auth=require", &ca], flags].concat())
+        self.serve(&[&[ca.as_str(), "--grpc-tls=off"], flags].concat())
     }
 
     /// Option with which etcdctl and curl trust this authority.

@@ -3,12 +3,13 @@
 use std::{path::PathBuf, str::FromStr};
 
 use serde::Deserialize;
+use spine_core::access::Mode;
 use spine_replica::{
     peer::PeerTlsSettings,
     tls::{TlsMode, server_name},
 };
 
-use super::{Config, ConfigError, Endpoint, Malformed, Options, OrOff, endpoint, invalid};
+use super::{Config, ConfigError, Endpoint, Listen, Malformed, Options, OrOff, endpoint, invalid};
 
 /// An address to listen on with TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +117,43 @@ impl Config {
     }
 }
 
+impl Options {
+    /// True if the certificates of clients are the only credential that this server can rely on.
+    pub(crate) fn relies_on_certificates(&self) -> bool {
+        let is_open = self.governance.as_deref().is_none_or(|mode| mode == Mode::Open.as_str())
+            || self.governance_dry_run == Some(true);
+        is_open && self.tls_client_ca.is_some() && self.tls_client_auth != Some(ClientAuth::Optional)
+    }
+}
+
+/// Fills in the options that follow from the certificates, so that no port ignores them unless an option says so.
+pub(super) fn with_defaults(mut options: Options) -> Options {
+    let relies_on_certificates = options.relies_on_certificates();
+    if relies_on_certificates {
+        options.tls_client_auth = Some(ClientAuth::Require);
+        // All APIs share the keys, so a plain port on loopback would give them to every user of the machine.
+        for (addresses, tls) in [
+            (&mut options.http_addrs, None),
+            (&mut options.dns_addrs, None),
+            (&mut options.grpc_addrs, options.grpc_tls),
+            (&mut options.etcd_addrs, options.etcd_tls),
+        ] {
+            if tls.and_then(OrOff::on).is_none() {
+                addresses.get_or_insert(vec![OrOff::Off]);
+            }
+        }
+    }
+    let needs_tls = |address: &Listen| matches!(address, OrOff::On(bind) if relies_on_certificates || !bind.is_loopback());
+    for (addresses, tls) in
+        [(&options.grpc_addrs, &mut options.grpc_tls), (&options.etcd_addrs, &mut options.etcd_tls)]
+    {
+        if options.tls_cert.is_some() && addresses.iter().flatten().any(needs_tls) {
+            tls.get_or_insert(OrOff::On(TlsMode::Require));
+        }
+    }
+    options
+}
+
 /// TLS of the ports for clients.
 pub(super) struct ClientPorts {
     pub(super) https: Option<Https>,
@@ -133,6 +171,7 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
     if options.tls_crl.is_some() && options.tls_client_ca.is_none() {
         return Err(invalid("--tls-crl", "it needs the CAs that sign the lists (--tls-client-ca)"));
     }
+    let clients = client_certificates(options)?;
     let tls = match (&options.tls_cert, &options.tls_key) {
         (Some(_), None) => {
             return Err(invalid("--tls-key", "the certificate of --tls-cert needs its key"));
@@ -149,6 +188,9 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
         (None, None) if matches!(options.etcd_tls, Some(OrOff::On(_))) => {
             return Err(invalid("--tls-cert", "--etcd-tls needs a certificate and its key (--tls-key)"));
         }
+        (None, None) if clients.is_some() => {
+            return Err(invalid("--tls-cert", "--tls-client-ca needs a certificate and its key (--tls-key)"));
+        }
         // A certificate that no port uses is probably a mistake. With `off` it is intended.
         (Some(_), Some(_)) if options.https_addrs.is_none() && grpc.or(options.etcd_tls).is_none() => {
             return Err(invalid(
@@ -160,7 +202,7 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
         (Some(certificate), Some(key)) => Some(PortTls {
             certificate: certificate.clone(),
             key: key.clone(),
-            clients: client_certificates(options)?,
+            clients,
             min_version: options.tls_min_version.unwrap_or_default(),
         }),
     };

@@ -167,7 +167,7 @@ impl ServerIdentity {
             governance: stored.governance.clone(),
             log_engine: stored.log_engine.as_deref().map(engine).transpose()?,
             join: Some(join).filter(|join| !join.is_empty()),
-            http_addrs: list(&stored.http_addr)?.or(on(plain, defaults::HTTP_PORT)),
+            http_addrs: list(&stored.http_addr)?,
             https_addrs: list(&stored.https_addr)?.or(on(secure, defaults::HTTPS_PORT)),
             grpc_addrs: list(&stored.grpc_addr)?.or(on(secure, defaults::GRPC_PORT)),
             peer_addr: stored.peer_addr.as_deref().map(str::parse).transpose()?.or(peer_addr),
@@ -183,14 +183,11 @@ impl ServerIdentity {
             seal_key: Some(self.seal_key_file()).filter(|_| !has_seal_key),
             ..Options::default()
         });
-        let require = |is_needed: bool| is_needed.then_some(OrOff::On(TlsMode::Require));
-        let is_reachable = |address: &Listen| matches!(address, OrOff::On(bind) if !bind.is_loopback());
-        let is_etcd_reachable = options.etcd_addrs.iter().flatten().any(is_reachable);
-        Ok(Options {
-            grpc_tls: options.grpc_tls.or(require(options.grpc_addrs.as_deref() != Some(&[OrOff::Off]))),
-            etcd_tls: options.etcd_tls.or(require(is_etcd_reachable)),
-            ..options
-        })
+        // The plain port is a default only where something else than a certificate guards it.
+        let http = on(plain, defaults::HTTP_PORT).filter(|_| !options.relies_on_certificates());
+        let has_grpc = options.grpc_addrs.as_deref() != Some(&[OrOff::Off]);
+        let grpc_tls = has_grpc.then_some(OrOff::On(TlsMode::Require));
+        Ok(options.or(Options { http_addrs: http, grpc_tls, ..Options::default() }))
     }
 }
 

@@ -83,10 +83,12 @@ async fn a_port_that_requires_tls_says_so_and_one_that_prefers_it_takes_both() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_clients_are_checked_where_they_are_shown_and_may_be_required() {
     let (certificates, others) = (Certificates::new(), Certificates::new());
-    for (auth, without) in [(ClientAuth::Optional, true), (ClientAuth::Require, false)] {
+    for (auth, without) in
+        [(Some(ClientAuth::Optional), true), (Some(ClientAuth::Require), false), (None, false)]
+    {
         let server = TlsServer::start(&certificates.server(), TlsMode::Require, |options| {
             options.tls_client_ca = Some(certificates.ca());
-            options.tls_client_auth = Some(auth);
+            options.tls_client_auth = auth;
         })
         .await;
         server.write(&showing(&certificates, certificates.client())).await.unwrap();

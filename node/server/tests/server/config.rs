@@ -12,7 +12,8 @@ use spine_replica::{
 };
 use spine_server::{
     config::{
-        BackupTo, ClientAuth, Config, ConfigError, HostPort, LogFormat, Mode, Options, OrOff, defaults,
+        BackupTo, ClientAuth, Config, ConfigError, GrpcTls, HostPort, LogFormat, Mode, Options, OrOff,
+        PortTls, defaults,
     },
     server::Server,
 };
@@ -303,6 +304,48 @@ fn tls_of_the_ports_follows_from_its_options() {
         assert!(refused.starts_with(&format!("{option}: ")), "{line}: {refused}");
     }
     assert!(refusal(with_file("", "peer-tls = \"maybe\"")).contains("off, prefer or require"));
+}
+
+#[test]
+fn certificates_that_are_given_are_enforced_unless_an_option_says_otherwise() {
+    let ports = |line: &str| {
+        let config = dev(&format!("--tls-cert c --tls-key k {line}")).unwrap();
+        let guard = |tls: &PortTls| match tls.clients.as_ref().map(|clients| clients.auth) {
+            Some(ClientAuth::Require) => "certificate",
+            Some(ClientAuth::Optional) | None => "tls",
+        };
+        let required = |tls: Option<&GrpcTls>| {
+            tls.filter(|it| it.mode == TlsMode::Require).map_or("plain", |it| guard(&it.tls))
+        };
+        let ports = [
+            config.http.as_ref().map(|_| "http".to_owned()),
+            config.dns.endpoint.as_ref().map(|_| "dns".to_owned()),
+            config.https.as_ref().map(|https| format!("https:{}", guard(&https.tls))),
+            config.grpc.as_ref().map(|_| format!("grpc:{}", required(config.grpc_tls.as_ref()))),
+            config.etcd.endpoint.as_ref().map(|_| format!("etcd:{}", required(config.etcd.tls.as_ref()))),
+        ];
+        ports.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    };
+    for (line, wanted) in [
+        ("--etcd-addr 10.0.0.1:2379", "http dns grpc:plain etcd:tls"),
+        ("--https-addr 0.0.0.0:8501 --grpc-addr 0.0.0.0:8502", "http dns https:tls grpc:tls etcd:plain"),
+        ("--grpc-addr 0.0.0.0:8502 --grpc-tls prefer", "http dns grpc:plain etcd:plain"),
+        ("--tls-client-ca a --etcd-addr 127.0.0.1:2379", "etcd:certificate"),
+        ("--tls-client-ca a --grpc-tls require", "grpc:certificate"),
+        ("--tls-client-ca a --https-addr 0.0.0.0:8501 --http-addr 127.0.0.1:8500", "http https:certificate"),
+        (
+            "--tls-client-ca a --etcd-addr 0.0.0.0:2379 --governance all --governance-dry-run",
+            "etcd:certificate",
+        ),
+        ("--tls-client-ca a --etcd-addr 0.0.0.0:2379 --governance all", "http dns grpc:plain etcd:tls"),
+        (
+            "--tls-client-ca a --etcd-addr 0.0.0.0:2379 --tls-client-auth optional",
+            "http dns grpc:plain etcd:tls",
+        ),
+    ] {
+        assert_eq!(ports(line), wanted, "{line}");
+    }
+    assert!(refusal(dev("--tls-client-ca a")).starts_with("--tls-cert: "));
 }
 
 #[test]
