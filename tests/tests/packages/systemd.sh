@@ -142,7 +142,7 @@ invite() {
 }
 
 await_servers() {
-    eventually "$1" "[ \$(spine members | grep -c ' alive ') = $2 ]"
+    eventually "$1" "[ \$(spine members | grep -c ' votes  *alive ') = $2 ]"
 }
 
 # await_service SERVER NAME: the service of the host web7 is healthy.
