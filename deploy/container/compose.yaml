@@ -1,6 +1,6 @@
 # Three servers on one machine: run `docker compose up --wait` in this folder.
-# On empty volumes they found a cluster with TLS, in which writes need a credential. The volumes of a cluster without
-# an identity, as release 0.4.0 created it, keep their mode and their ports.
+# On empty volumes they found a cluster with TLS and access control. The volumes of a cluster without an identity,
+# as release 0.4.0 created it, keep their mode and their ports.
 
 x-container: &container
   build: { context: ../.., dockerfile: deploy/container/Dockerfile }
@@ -20,9 +20,8 @@ x-server: &server
     SPINE_EXPECT: "3"
     # For clients of the published ports.
     SPINE_CERTIFICATE_NAMES: localhost,127.0.0.1
-    # For a cluster without an identity. Each server finds itself in the list by its host name.
+    # For a volume whose data has no identity. Each server finds itself in the list by its host name.
     SPINE_FALLBACK_SETTINGS: |
-      governance = "open"
       http-addr = "0.0.0.0:8500"
       initial-cluster = ["spine-1=spine-1:8300", "spine-2=spine-2:8300", "spine-3=spine-3:8300"]
   healthcheck:

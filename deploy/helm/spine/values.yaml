@@ -9,8 +9,8 @@ imagePullSecrets: []
 # Number of servers.
 replicas: 3
 
-# Requests that need a credential in a new cluster: writes (the default), all, or open. With `open`, the servers get no
-# certificates. With `tlsSecret`, the default is open.
+# Requests that need a credential: all, writes, or open. With `open`, the servers get no certificates. Without this
+# value, a new cluster has access control, and one that exists keeps its mode.
 governance: ""
 # Secret whose key `founding-secret` is the file of `spine init --prepare`. By default the chart draws one. Set it with
 # `helm template` and with tools that use it, which would draw another one each time.
@@ -28,8 +28,8 @@ serviceAccountName: ""
 # Only for a cluster that wasn't founded with a founding secret. false: servers with empty volumes create it. true: they
 # join the running one. Set it before you change `replicas`.
 join: false
-# Secret whose key `token` is the first management token. With `tlsSecret` and the mode writes or all, the chart draws one by
-# default. Set it with `helm template`, like `foundingSecret`.
+# Secret whose key `token` is the first management token. With `tlsSecret`, the chart draws one by default, unless the
+# mode is open. Set it with `helm template`, like `foundingSecret`.
 managementTokenSecret: ""
 # Secret with tls.crt, tls.key and ca.crt of your own CA, in the place of a founding secret. With it, all ports but DNS
 # require TLS, and Consul's API is on port 8501.

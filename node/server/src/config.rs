@@ -39,7 +39,7 @@ use spine_replica::{
     log_directory::LogDirectory,
     peer::PeerTlsSettings,
     raft::{Peer, Timing},
-    startup::founders::Founders,
+    startup::{data_directory::has_cluster, founders::Founders},
 };
 use spine_storage::log::{LogEngine, LogHooks, LogOptions};
 
@@ -233,7 +233,7 @@ pub enum ConfigError {
         /// Name of the feature.
         what: String,
     },
-    /// No option says how writes are governed.
+    /// A new server has no option that says how writes are governed.
     #[error(
         "this server has no identity. To add it to a cluster, run `spine join` with an invitation; to found a secure one, \
          run `spine init`.\nWithout them, spine serve needs an option for the governance of writes; give one of\n  \
@@ -326,7 +326,7 @@ impl Config {
         let founders = founders(&name, options.initial_cluster.as_deref())?;
         let join = options.join.clone().unwrap_or_default();
         let backups = Backups::resolve(&options)?;
-        let governance = GovernanceConfig::resolve(&options)?;
+        let governance = GovernanceConfig::resolve(mode, &options)?;
         let replace = replace(&name, &join, options.replace.as_deref())?;
         let datacenter = datacenter(&options)?;
         let peer_tls = tls::peers(&options, &datacenter)?;
@@ -451,11 +451,20 @@ fn at_home(path: &Path) -> PathBuf {
     }
 }
 
+/// Refuses a new server that is told nothing about access control. A member has the mode of its cluster, and a first
+/// management token asks for a governed one.
 fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {
-    match (mode, &options.governance) {
-        (Mode::Serve, None) => Err(ConfigError::Ungoverned),
-        (Mode::Dev, _) | (Mode::Serve, Some(_)) => Ok(()),
-    }
+    let is_member = |data_dir: &Path| {
+        let log = LogOptions { engine: kept_log_engine(Some(data_dir), None), ..LogOptions::default() };
+        // A directory that can't be read is reported when the node starts.
+        has_cluster(&World::real(), data_dir, log).unwrap_or(true)
+    };
+    let is_known = mode == Mode::Dev
+        || options.governance.is_some()
+        || options.initial_management_token.is_some()
+        || options.initial_management_token_file.is_some()
+        || options.data_dir.as_deref().is_some_and(is_member);
+    if is_known { Ok(()) } else { Err(ConfigError::Ungoverned) }
 }
 
 /// Path of an unreadable file as an error may show it. The value may be the token or the key itself, so it is

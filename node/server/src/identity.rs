@@ -32,7 +32,7 @@ use std::{
 
 use spine_core::{
     WallTime,
-    access::SecretHash,
+    access::{Mode, SecretHash},
     identity::{IdentityRole, KeyHash, Newcomer},
 };
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
@@ -68,13 +68,6 @@ impl ServerIdentity {
     /// Writes the settings. From then on the identity exists.
     pub(crate) fn save(&self) -> Result<(), Error> {
         write_private(&settings_file(&self.directory), self.settings.text().as_bytes())
-    }
-
-    /// Removes the identity of a server that has never had a cluster.
-    pub(crate) fn remove(self) -> Result<(), Error> {
-        let failed = |source| Error::File { path: self.directory.path().to_owned(), source };
-        fs::remove_file(settings_file(&self.directory)).map_err(failed)?;
-        fs::remove_dir_all(self.directory.path()).map_err(failed)
     }
 
     /// Stores the keys that follow from a founding secret.
@@ -192,6 +185,24 @@ impl ServerIdentity {
     fn old_seal_key_file(&self) -> PathBuf {
         self.directory.path().join("old-seal.key")
     }
+}
+
+/// Refuses to found a cluster with identities in the mode `open`. Its ports face the network, and the option may
+/// be left over from a trial on loopback. A restored cluster keeps the mode of its backup.
+pub(crate) fn check_founding_mode(mode: Mode, data_dir: &Path) -> Result<(), Error> {
+    if mode != Mode::Open || has_backup(data_dir) {
+        return Ok(());
+    }
+    Err(Error::Refused(
+        "--governance: a cluster with identities is never founded in the mode open; remove that setting from the \
+         flags, the variables and the configuration file. `spine governance mode open` opens a running cluster"
+            .to_owned(),
+    ))
+}
+
+/// True if a data directory without a cluster holds a restored backup.
+pub(crate) fn has_backup(data_dir: &Path) -> bool {
+    data_dir.join("checkpoint").exists()
 }
 
 fn settings_file(directory: &IdentityDirectory) -> PathBuf {

@@ -358,6 +358,9 @@ impl Server {
         }
         let node =
             Node::start_with_memory(settings, memory, world.clone(), metrics.clone(), &wait_status).await?;
+        if config.governance.follows_cluster {
+            node.condition().follow_mode();
+        }
         identity.enrollment.set_member();
         node.condition().set_seal_keys(seal_keys);
         let registry = node.registry();

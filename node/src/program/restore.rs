@@ -48,7 +48,7 @@ pub(crate) fn run(RestoreArgs { restoring, mut setup }: RestoreArgs) -> Exit {
     }
     // A server of root would leave files that the unit can't read.
     setup.setup_only |= unit::would_serve(&setup);
-    set_up(setup, restoring.replace_data, async move |setup| {
+    set_up(setup, async move |setup| {
         let bar = progress_bar("writing", backup.loaded.totals.state_bytes);
         let progress = |step, bytes| {
             bar.set_prefix(if step == Step::Written { "writing" } else { "checking" });

@@ -42,7 +42,7 @@ pub(crate) struct JoinArgs {
     /// servers instead
     #[arg(value_name = "INVITATION|HOST:PORT")]
     cluster: Vec<Secret>,
-    /// File with the invitation, which keeps it out of the list of processes. So does the variable SPINE_INVITATION
+    /// File with the invitation. The variable SPINE_INVITATION takes the invitation itself
     #[expect(clippy::doc_markdown, reason = "this is the text of --help")]
     #[arg(long, env = "SPINE_INVITATION_FILE", value_name = "FILE")]
     invitation_file: Option<PathBuf>,
@@ -70,7 +70,7 @@ pub(crate) fn init(arguments: InitArgs) -> Exit {
             Err(error) => fail(error.exit(), &error),
         };
     }
-    set_up(setup, false, async |setup| setup.found(&founding, &World::real()).await)
+    set_up(setup, async |setup| setup.found(&founding, &World::real()).await)
 }
 
 pub(crate) fn join(arguments: JoinArgs) -> Exit {
@@ -82,7 +82,7 @@ pub(crate) fn join(arguments: JoinArgs) -> Exit {
         _ if replace_data => return fail(Exit::Usage, &"--replace-data needs an invitation"),
         (addresses, _) => return join_by_addresses(addresses, setup),
     };
-    set_up(setup, replace_data, async |setup| {
+    set_up(setup, async |setup| {
         setup.join_with(invitation.transpose()?, replace_data, &World::real(), &warn).await
     })
 }
@@ -123,11 +123,7 @@ fn join_by_addresses(words: &[Secret], setup: Setup) -> Exit {
 }
 
 /// Sets a server up, and runs it unless that is left to systemd.
-pub(super) fn set_up(
-    setup: Setup,
-    replaces_data: bool,
-    step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>,
-) -> Exit {
+pub(super) fn set_up(setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>) -> Exit {
     let (is_for_unit, had_data) = (setup.setup_only, setup.has_data());
     let unit_file = setup.config.clone().or_else(unit::config_file);
     if !is_for_unit && unit::would_serve(&setup) && std::env::var_os("INVOCATION_ID").is_none() {
@@ -140,8 +136,7 @@ pub(super) fn set_up(
         // A reload must not end a server that still waits for its cluster. It reads its settings afterwards.
         let _hangup = (!is_for_unit).then(|| signal(SignalKind::hangup()));
         let steps = async {
-            let found =
-                if is_for_unit { for_unit(setup, replaces_data, step).await? } else { step(setup).await? };
+            let found = if is_for_unit { for_unit(setup, step).await? } else { step(setup).await? };
             if let Some(file) = &found.recovery_file {
                 print_recovery(file, had_data);
             }
@@ -149,17 +144,8 @@ pub(super) fn set_up(
             if let Some(identity) = &config.identity {
                 link_context(identity.path());
             }
-            if config.identity.is_some() && config.governance.mode == spine_core::access::Mode::Open {
-                warn(
-                    "unless its cluster has another mode, everybody who reaches this server may do everything; once \
-                     programs have credentials, run: spine governance mode writes",
-                );
-            }
             if config.identity.is_none() {
-                warn(
-                    "this server runs with --fallback-settings and gets no identity, because its data has none or a \
-                     server of --servers answers without TLS; check the mode with `spine governance`",
-                );
+                warn("this server's data has no identity, so it runs with --fallback-settings");
             }
             prepared = Some(found);
             Ok(Exit::Ok)
@@ -190,7 +176,7 @@ pub(super) fn set_up(
         summary::print,
         async |server| {
             if is_founder {
-                print_invitation(server).await;
+                print_invitations(server).await;
             }
         },
     )
@@ -199,25 +185,12 @@ pub(super) fn set_up(
 /// Sets a server up with the configuration file of the systemd unit, if the machine has one.
 async fn for_unit(
     mut setup: Setup,
-    replaces_data: bool,
     step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>,
 ) -> Result<Prepared, SetupError> {
     setup.config = setup.config.or_else(unit::config_file);
     // Only root may, and another user's data directory is elsewhere.
     let _ = unit::restore_link();
-    // The lines of a running cluster are its operator's.
-    let file = setup.config.as_deref().filter(|_| !setup.has_data() || replaces_data);
-    let edited = file.map(unit::EditedFile::edit).transpose()?.flatten();
-    let prepared = match step(setup).await {
-        Ok(prepared) => prepared,
-        Err(error) => {
-            edited.map(unit::EditedFile::undo).transpose()?;
-            return Err(error);
-        }
-    };
-    if let Some(unit::EditedFile { path, lines, .. }) = edited {
-        println!("{}: these lines are comments now: {}", path.display(), lines.join("; "));
-    }
+    let prepared = step(setup).await?;
     if let Config { data_dir: Some(path), identity: Some(_), .. } = prepared.config()? {
         unit::hand_over(&path).map_err(|source| StartError::Directory { directory: path, source })?;
     }
@@ -251,16 +224,18 @@ fn print_recovery(file: &Path, cluster_exists: bool) {
     println!("Move it to a safe place, away from the servers.");
 }
 
-async fn print_invitation(server: &Server) {
+async fn print_invitations(server: &Server) {
     // A log is read by more people than may add a server.
     if !io::stdout().is_terminal() {
         println!("`spine invite server` makes an invitation for the next server.");
         return;
     }
-    match server.invite_servers(2, Duration::from_hours(1)).await {
-        Ok(invitation) => {
-            println!("\nWithin an hour, run this on two more servers:\n  spine join {invitation}\n");
-        }
+    // One for each server, so that a used one admits nobody who has seen it.
+    let invite = || server.invite_servers(1, Duration::from_hours(1));
+    match tokio::try_join!(invite(), invite()) {
+        Ok((second, third)) => println!(
+            "\nWithin an hour, run one line on each of two more servers:\n  spine join {second}\n  spine join {third}\n"
+        ),
         Err(error) => eprintln!("warning: there is no invitation ({error}); `spine invite server` makes one"),
     }
 }

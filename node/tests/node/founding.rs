@@ -53,17 +53,106 @@ fn no_recovery_file_is_ever_replaced() {
 }
 
 #[test]
-fn setting_up_for_systemd_edits_the_packaged_file_only_if_it_succeeds() {
-    let user = User::new();
+fn the_packaged_file_starts_no_open_server_and_needs_no_edit() {
+    let (user, host) = (User::new(), own_host());
     let packaged = include_str!("../../../deploy/spine.toml");
     fs::write(user.file("spine.toml"), packaged).unwrap();
-    let options = "--setup-only --config spine.toml --data-dir data --advertise 127.0.0.1";
-    user.fails(&format!("join {options}"), 2, "--invitation-file");
+    let options = format!("--config spine.toml --data-dir data --http-addr {host}:8500");
+    user.fails(&format!("serve {options}"), 2, "spine init");
+    user.succeeds(&format!("init --setup-only {options} --advertise {host}"));
     assert_eq!(fs::read_to_string(user.file("spine.toml")).unwrap(), packaged);
-    user.succeeds(&format!("init {options}"));
-    let edited = fs::read_to_string(user.file("spine.toml")).unwrap();
-    let changed: Vec<_> = edited.lines().filter(|line| !packaged.lines().any(|old| old == *line)).collect();
-    assert_eq!(changed, [r#"# grpc-addr = "127.0.0.1:8502""#, r#"# governance = "open""#]);
+    let server = user.start(host, &format!("init {options}"));
+    let stranger = format!("kv put a 1 --context none --addr {host} --ca-file data/identity/ca.pem");
+    user.fails(&stranger, 4, "no credential");
+    stop(server);
+}
+
+#[test]
+fn a_setting_of_a_trial_founds_no_open_cluster_with_identities() {
+    let (user, host) = (User::new(), own_host());
+    fs::write(user.file("trial.toml"), "governance = 'open'").unwrap();
+    let init = format!("init --setup-only --data-dir data --advertise {host}");
+    user.fails(&format!("{init} --config trial.toml"), 4, "spine governance mode open");
+    assert!(!user.file("spine-recovery.txt").exists());
+
+    // A tool for configuration writes the file between the setup and the first start.
+    user.succeeds(&format!("{init} --config /dev/null"));
+    let mut server = Process::new("server", user.file("refused.log"));
+    server.start(user.command(SPINE).args(["serve", "--data-dir=data", "--config=trial.toml"])).unwrap();
+    assert!(!server.await_end(PATIENCE).unwrap().unwrap().success());
+    assert!(server.output().contains("never founded in the mode open"), "{}", server.output());
+}
+
+#[test]
+fn without_a_mode_a_member_keeps_its_own_and_a_first_token_founds_a_governed_cluster() {
+    for (first, code) in [("--governance open", 0), ("", 4)] {
+        let (user, host) = (User::new(), own_host());
+        let serve = format!("serve --data-dir data --http-addr {host}:8500 --grpc-addr {host}:8502");
+        stop(user.start(host, &format!("{serve} {first}")));
+        // This start has no token either.
+        let mut server = Process::new("server", user.file("again.log"));
+        server.start(user.command(SPINE).args(serve.split(' '))).unwrap();
+        server.await_ready(PATIENCE, || is_ready((host, 8500).into(), PATIENCE)).unwrap();
+        assert_eq!(user.run(&format!("kv put a 1 --addr {host}")).code, code, "{first}");
+    }
+}
+
+#[test]
+fn only_a_server_whose_own_data_has_no_identity_starts_without_one() {
+    let (old, new) = (User::new(), User::new());
+    let (plain, host) = (own_host(), own_host());
+    let ports = format!("--data-dir data --http-addr {plain}:8500 --grpc-addr {plain}:8502");
+    stop(old.start(plain, &format!("serve --governance open {ports}")));
+    let init =
+        format!("init {SECRET} --servers {plain},{host} --expect 2 --fallback-settings governance='open'");
+    let _plain = old.start(plain, &format!("{init} {ports}"));
+    old.succeeds(&format!("kv put a 1 --addr {plain}"));
+    assert!(!old.file("data/identity/settings.toml").exists());
+
+    let mut empty = Process::new("server", new.file("server.log"));
+    let line = format!("{init} --data-dir data --advertise {host}");
+    empty.start(new.command(SPINE).args(line.split(' '))).unwrap();
+    let waits = format!("looking for the other servers: {plain}:8502");
+    assert!(wait::until_true(PATIENCE, || empty.output().contains(&waits)), "{}", empty.output());
+    assert!(new.file("data/identity/settings.toml").exists());
+    new.fails(&format!("probe http://{host}:8500/readyz"), 1, "503");
+}
+
+#[test]
+fn init_prints_an_invitation_for_each_server_and_no_process_shows_one() {
+    let (founder, first) = (User::new(), own_host());
+    let mut terminal = Process::new("terminal", founder.file("terminal.log"));
+    // A server outlives the hangup of its terminal.
+    let init =
+        format!("exec setpriv --pdeathsig KILL {SPINE} init --name n1 --data-dir data --advertise {first}");
+    let mut script = founder.command("script");
+    script.env("SHELL", "/bin/sh").args(["--quiet", "--flush", "--command", &init, "/dev/null"]);
+    terminal.start(&mut script).unwrap();
+    let invitations = wait::until(PATIENCE, || {
+        let output = terminal.output();
+        let words = output.split_whitespace().filter(|word| word.starts_with("spine1-"));
+        <[String; 2]>::try_from(words.map(str::to_owned).collect::<Vec<_>>()).ok()
+    });
+    let [second, third] = invitations.unwrap_or_else(|| panic!("{}", terminal.output()));
+    let assert_hidden = |server: &Server| {
+        let line = fs::read_to_string(format!("/proc/{}/cmdline", server.process.id().unwrap())).unwrap();
+        assert!(line.contains("--data-dir") && !line.contains("spine1-"), "{line}");
+    };
+
+    let (joiner, host) = (User::new(), own_host());
+    let server = joiner.start(host, &format!("join {second} --name n2 --data-dir data --advertise {host}"));
+    assert_hidden(&server);
+    let (late, options) =
+        (User::new(), "--name n3 --data-dir data --advertise 127.0.0.1 --setup-only --config /dev/null");
+    assert_eq!(late.run(&format!("join {second} {options}")).code, 4);
+    late.succeeds(&format!("join {third} {options}"));
+
+    let (machine, host) = (User::new(), own_host());
+    let invitation = founder.succeeds("invite host").out;
+    let ports = format!("--http-addr {host}:8500 --grpc-addr off --dns-addr off --advertise-addr {host}");
+    let line = format!("agent --join={} --name web7 --data-dir data {ports}", invitation.trim());
+    assert_hidden(&machine.start(host, &line));
+    terminal.stop(PATIENCE).unwrap();
 }
 
 #[test]

@@ -51,8 +51,7 @@ fn the_objects_are_valid(node: &Node) {
         "governance=open,replicas=5,join=true,antiAffinity=false,networkPolicy=false,storage.className=fast",
         "governance=all,foundingSecret=own,certificateNames={a,b},kubernetesLogin=true,serviceAccountName=own",
         "governance=all,tlsSecret=tls,sealKeySecret=seal,managementTokenSecret=management,etcd=true",
-        "governance=writes,tlsSecret=tls",
-        "image.tag=0.4.0",
+        "tlsSecret=tls",
         "sync.name=prod,sync.secret=sync,sync.all=true,sync.namespaces={a,b},sync.allowNames={a=api}",
     ] {
         let accepted = validate(values).unwrap_or_else(|error| panic!("{values}: {error}"));

@@ -116,6 +116,9 @@ fn from_install_to_purge() {
 
         let start = Instant::now();
         system.run("cd /srv; apt install --yes ./spine_*.deb");
+        let refused = system.shell(&system.settings("spine", "ExecStart")[0]).output().unwrap();
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("spine init"), "{refused:?}");
+        system.run("echo 'governance = \"open\"' >> /etc/spine/spine.toml");
         let mut server = system.start("spine");
         register(SERVER, "photo");
         assert!(system.run("spine service list").contains("photo"));
@@ -136,6 +139,8 @@ fn from_install_to_purge() {
         system.run("echo 'log-level = \"warn\"' >> /etc/spine/spine.toml");
         system.run("dpkg --install /srv/spine_*.deb; grep -q warn /etc/spine/spine.toml");
         assert!(server.stop(SOON).unwrap().unwrap().success());
+        // So it does if dpkg has replaced a file that named the mode.
+        system.run("sed -i /^governance/d /etc/spine/spine.toml");
         let server = system.start("spine");
         assert!(is_listed(SERVER, "photo"));
         drop(server);
@@ -173,13 +178,15 @@ fn after_the_installation_init_sets_up_a_secure_server() {
     });
 }
 
-/// Dpkg would replace the file of a user who hasn't edited it, and interrupt the upgrade of one who has.
+/// Dpkg would interrupt the upgrade of a user whose file differs from both the old and the new one. `--setup-only` of
+/// release 0.7.0 has made two lines comments.
 #[test]
 fn the_conffiles_are_those_of_the_previous_release() {
     let place = tempfile::tempdir().unwrap();
     let roots = [old_release::package_sources(&release::previous(), place.path()), repository().into()];
     for file in ["deploy/debian/conffiles", "deploy/spine.toml", "deploy/systemd/spine-agent.default"] {
         let [old, new] = roots.each_ref().map(|root| fs::read_to_string(root.join(file)).unwrap());
+        let old = old.replace("\ngrpc-addr", "\n# grpc-addr").replace("\ngovernance", "\n# governance");
         assert_eq!(new, old, "{file}");
     }
 }

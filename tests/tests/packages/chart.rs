@@ -236,7 +236,6 @@ fn lint_finds_nothing_and_the_versions_are_those_of_the_release() {
 #[test]
 fn wrong_values_are_refused() {
     for (values, reason) in [
-        ("governance=all,image.tag=0.4.0", "set tlsSecret"),
         ("governance=open,foundingSecret=mine", "no effect"),
         ("tlsSecrets=tls", "tlsSecrets"),
         ("replicas=0", "replicas"),
@@ -248,10 +247,10 @@ fn wrong_values_are_refused() {
 }
 
 #[test]
-fn values_that_choose_certificates_or_a_mode_render_as_in_release_0_4() {
+fn values_that_choose_a_mode_render_as_in_release_0_4() {
     let place = tempfile::tempdir().unwrap();
     let place = place.path();
-    for values in [SECURE, "tlsSecret=tls,join=true", "governance=open,replicas=5", "image.tag=0.4.0"] {
+    for values in [SECURE, "governance=open,tlsSecret=tls,join=true", "governance=open,replicas=5"] {
         assert_eq!(
             Release::render(place, values).specs(),
             Release::render_old(place, values).specs(),
@@ -346,12 +345,22 @@ fn a_management_token_is_drawn_only_if_nothing_else_closes_the_bootstrap() {
         ("tlsSecret=tls,governance=writes", true),
         (&format!("tlsSecret=tls,governance=writes,{by_variable}"), false),
         (SECURE, false),
-        ("tlsSecret=tls", false),
+        ("tlsSecret=tls", true),
+        ("tlsSecret=tls,governance=open", false),
         ("governance=all", false),
     ] {
         let objects = Release::render(place.path(), values).objects;
         let found = objects.iter().any(|object| object["metadata"]["name"] == "spine-management");
         assert_eq!(found, is_drawn, "{values}");
+    }
+}
+
+#[test]
+fn no_mode_is_passed_unless_a_value_names_it() {
+    let place = tempfile::tempdir().unwrap();
+    for values in ["", "tlsSecret=tls", "join=true"] {
+        let variables = Release::render(place.path(), values).container()["env"].to_string();
+        assert!(!variables.to_lowercase().contains("governance"), "{values}: {variables}");
     }
 }
 
@@ -395,7 +404,8 @@ fn the_pods_of_release_0_4_stay_open_and_empty_ones_join_them() {
     let old_binary = old_release::binary();
     sealed("chart::the_pods_of_release_0_4_stay_open_and_empty_ones_join_them", |place| {
         let (old, unchanged) = (Release::render_old(place, ""), Release::render(place, ""));
-        let grown = Release::render(place, "join=true,replicas=4");
+        // An empty pod joins an open cluster only if the values name that mode.
+        let grown = Release::render(place, "governance=open,join=true,replicas=4");
         let (image, network) = (Image::build(place), Network::new(place, &grown.names()));
         let mut pods = [0, 1, 2, 3].map(|ordinal| old.create(&image, &network, ordinal));
         for pod in &pods[..3] {
@@ -445,13 +455,15 @@ fn without_a_secret_for_the_first_token_the_chart_draws_it() {
     install_helm();
     sealed("chart::without_a_secret_for_the_first_token_the_chart_draws_it", |place| {
         make_secrets(place);
-        let release = Release::render(place, "governance=all,tlsSecret=tls,replicas=1,etcd=true");
+        let release = Release::render(place, "tlsSecret=tls,replicas=1,etcd=true");
         let (image, network) = (Image::build(place), Network::new(place, &release.names()));
         let mut pods = [release.create(&image, &network, 0)];
         release.start(&mut pods);
 
         let token = release.secret("spine-management", "token");
         pods[0].await_spine(&format!("kv put color blue --token {token}"));
+        let refusal = pods[0].spine("kv put color red").unwrap_err();
+        assert!(refusal.contains("has no credential"), "{refusal}");
         assert_nobody_can_bootstrap(&pods[0]);
         assert_etcd_needs_tls(&pods[0]);
     });

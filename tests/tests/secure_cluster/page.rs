@@ -34,7 +34,9 @@ fn the_page_takes_under_a_minute_and_no_plain_text_passes() {
             let paste = |command: String, (word, text): (&String, &String)| command.replace(word, text);
             let step = Step { command: copied.iter().fold(step.command, paste), ..step };
             let printed = run(&mut site, &step);
-            for role in ["server", "host", "operator"] {
+            let servers = printed.lines().filter_map(|line| invitation_in(line, "server"));
+            copied.extend(["N2-INVITATION", "N3-INVITATION"].map(str::to_owned).into_iter().zip(servers));
+            for role in ["host", "operator"] {
                 let word = format!("{}-INVITATION", role.to_uppercase());
                 copied.extend(invitation_in(&printed, role).map(|line| (word, line)));
             }
@@ -46,7 +48,7 @@ fn the_page_takes_under_a_minute_and_no_plain_text_passes() {
         let bytes = site.capture().bytes();
         eprintln!("the page took {:.1} s, and {bytes} bytes passed between the machines", took.as_secs_f64());
         assert!(took < PAGE_TIME_MAX);
-        assert_eq!(copied.len(), 4, "the page uses three invitations and a token");
+        assert_eq!(copied.len(), 5, "the page uses four invitations and a token");
 
         site.assert_no_plain_text();
         for text in copied.values().map(String::as_str).chain(["checkout", "greeting"]) {
@@ -66,14 +68,14 @@ fn the_page_takes_under_a_minute_and_no_plain_text_passes() {
 fn run(site: &mut Site, Step { prompt: machine, command, shown, .. }: &Step) -> String {
     let is_right = |printed: &[String]| shown.is_empty() || is_as_shown(printed, shown);
     if RUNNING.iter().any(|beginning| command.starts_with(beginning)) {
-        // On a terminal, because only that gets the invitation of `spine init`. The page doesn't show the log.
+        // On a terminal, because only that gets the invitations of `spine init`. The page doesn't show the log.
         site.start(machine, &format!("script -qfec '{command} 2>> ~/log' /dev/null"));
         wait::until_true(&format!("{command} is ready"), WITHIN, || {
             let log = site.log(machine);
             let lines = log.lines().skip_while(|line| !line.starts_with("spine ")).map(str::to_owned);
             log.contains("· ready")
                 && is_right(&lines.collect::<Vec<_>>())
-                && (command != "spine init" || invitation_in(&log, "server").is_some())
+                && (command != "spine init" || log.matches("spine1-server-").count() == 2)
         });
         return site.log(machine);
     }

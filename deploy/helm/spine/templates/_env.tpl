@@ -18,7 +18,6 @@ ones, so they come last and in their order. SPINE_NAME stays first, because the 
 {{- define "spine.settings" -}}
 {{- $domain := include "spine.domain" . -}}
 {{- $init := include "spine.init" . -}}
-{{- $governance := .Values.governance | default (ternary "open" "" (empty $init)) -}}
 {{- $hosts := list -}}
 {{- $addresses := list -}}
 {{- $members := list -}}
@@ -31,7 +30,8 @@ ones, so they come last and in their order. SPINE_NAME stays first, because the 
 - name: SPINE_NAME
   valueFrom: { fieldRef: { fieldPath: metadata.name } }
 - { name: SPINE_DATA_DIR, value: /var/lib/spine/data }
-{{- with $governance }}
+{{- /* Without a mode, a server keeps that of its data, and founds a governed cluster. */}}
+{{- with .Values.governance }}
 - { name: SPINE_GOVERNANCE, value: {{ . }} }
 {{- end }}
 - { name: SPINE_LOG_FORMAT, value: json }
@@ -52,10 +52,9 @@ ones, so they come last and in their order. SPINE_NAME stays first, because the 
 - { name: SPINE_CERTIFICATE_NAMES, value: {{ concat $names (.Values.certificateNames | default list) | join "," | quote }} }
 - name: SPINE_FOUNDING_SECRET
   valueFrom: { secretKeyRef: { name: {{ include "spine.foundingSecret" . | quote }}, key: founding-secret } }
-# For a cluster without an identity, as release 0.4.0 created it.
+# For a volume whose data has no identity, as release 0.4.0 created it.
 - name: SPINE_FALLBACK_SETTINGS
   value: |
-    governance = "open"
     http-addr = "0.0.0.0:8500"
     {{- if .Values.join }}
     join = {{ toJson $addresses }}
@@ -65,7 +64,7 @@ ones, so they come last and in their order. SPINE_NAME stays first, because the 
 # For the command line in `kubectl exec`.
 - { name: SPINE_CONTEXT, value: /var/lib/spine/data/identity/context.env }
 {{- else if .Values.foundingSecret }}
-  {{- fail "foundingSecret has no effect with tlsSecret, governance=open or an image before 0.5.0: remove one of them" }}
+  {{- fail "foundingSecret has no effect with tlsSecret or governance=open: remove one of them" }}
 {{- else if .Values.join }}
 - { name: SPINE_JOIN, value: {{ join "," $addresses | quote }} }
 {{- else }}
@@ -84,10 +83,8 @@ ones, so they come last and in their order. SPINE_NAME stays first, because the 
 # For the command line in `kubectl exec`.
 - { name: SPINE_CA_FILE, value: /etc/spine/tls/ca.crt }
 - { name: SPINE_TLS_SERVER_NAME, value: {{ include "spine.name" . }}.{{ .Release.Namespace }}.svc }
-{{- else if eq $governance "open" }}
-- { name: SPINE_HTTP_ADDR, value: "0.0.0.0:8500" }
 {{- else if not $init }}
-  {{- fail "credentials would travel in plain text: set tlsSecret, governance=open, or an image from 0.5.0 on" }}
+- { name: SPINE_HTTP_ADDR, value: "0.0.0.0:8500" }
 {{- end }}
 {{- if .Values.sealKeySecret }}
 - { name: SPINE_SEAL_KEY, value: /etc/spine/seal/seal.key }

@@ -26,15 +26,13 @@ labels:
 {{- end -}}
 
 {{/*
-Not empty if the pods run `spine init`. They run `spine serve` if the values choose the certificates or the mode `open`,
-or an image that has no `spine init`.
+Not empty if the pods run `spine init`. They run `spine serve` if the values choose the certificates or the mode `open`.
 
 The chart can't know whether the volumes are empty, because `helm template` sees no cluster. So `spine init` decides at
 each start, and the ports and probes fit both a cluster with an identity and one of release 0.4.0.
 */}}
 {{- define "spine.init" -}}
-{{- $isOldImage := regexMatch "^v?0\\.[0-4](\\.|-|@|$)" (toString .Values.image.tag) -}}
-{{- if not (or .Values.tlsSecret (eq .Values.governance "open") $isOldImage) }}true{{ end -}}
+{{- if not (or .Values.tlsSecret (eq .Values.governance "open")) }}true{{ end -}}
 {{- end -}}
 
 {{/* Ports of Consul's API, as a JSON object from each scheme to its number. */}}
@@ -66,7 +64,7 @@ first pod that calls `acl/bootstrap` would get every right. `spine init` closes 
 {{- define "spine.drawnTokenSecret" -}}
 {{- $isGiven := .Values.managementTokenSecret -}}
 {{- range .Values.env }}{{ $isGiven = or $isGiven (hasPrefix "SPINE_INITIAL_MANAGEMENT_TOKEN" .name) }}{{ end -}}
-{{- if and .Values.tlsSecret (has .Values.governance (list "writes" "all")) (not $isGiven) -}}
+{{- if and .Values.tlsSecret (ne .Values.governance "open") (not $isGiven) -}}
 {{ include "spine.name" . }}-management
 {{- end -}}
 {{- end -}}

@@ -20,7 +20,7 @@ type PipeText = Result<String, Arc<io::Error>>;
 /// reload. A second read of a pipe such as `<(envsubst < spine.toml)` returns no text, which is a valid configuration.
 static PIPES: Mutex<BTreeMap<(u64, u64), PipeText>> = Mutex::new(BTreeMap::new());
 
-/// True if the path of `--config` names a pipe, which can't be edited or shared with another process.
+/// True if the path of `--config` names a pipe, which can't be shared with another process.
 #[doc(hidden)]
 pub fn is_pipe(path: &Path) -> bool {
     fs::metadata(at_home(path)).is_ok_and(|found| found.file_type().is_fifo())

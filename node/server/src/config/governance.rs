@@ -53,6 +53,8 @@ impl FromStr for Secret {
 pub struct GovernanceConfig {
     /// Requests that need rights.
     pub mode: Mode,
+    /// True if `spine serve` is given no mode. It then takes any mode of its cluster, and founds a governed one.
+    pub follows_cluster: bool,
     /// True if refusals are only counted and logged.
     pub dry_run: bool,
     /// Secret of the first management token.
@@ -66,7 +68,7 @@ pub struct GovernanceConfig {
 }
 
 impl GovernanceConfig {
-    pub(super) fn resolve(options: &Options) -> Result<Self, ConfigError> {
+    pub(super) fn resolve(command: super::Mode, options: &Options) -> Result<Self, ConfigError> {
         let mode = match options.governance.as_deref() {
             None => Mode::Open,
             Some(word) => Mode::parse(word)
@@ -74,12 +76,18 @@ impl GovernanceConfig {
         };
         Ok(Self {
             mode,
+            follows_cluster: command == super::Mode::Serve && options.governance.is_none(),
             dry_run: options.governance_dry_run.unwrap_or_default(),
             management_token: management_token(options)?,
             root: options.governance_root.as_deref().map(read_root).transpose()?,
             without_tls: options.governance_without_tls.unwrap_or_default(),
             kubernetes_token_file: options.kubernetes_token_file.clone(),
         })
+    }
+
+    /// Mode of a cluster that this server founds.
+    fn founding_mode(&self) -> Mode {
+        if self.follows_cluster { Mode::Writes } else { self.mode }
     }
 
     /// Settings for a node. The random numbers are for the id of the first management token.
@@ -89,7 +97,7 @@ impl GovernanceConfig {
             accessor: rng.wide_bits(),
         });
         ConfiguredGovernance {
-            mode: self.mode,
+            mode: self.founding_mode(),
             dry_run: self.dry_run,
             management,
             root: self.root.map(PublicKey::to_bytes),
@@ -150,7 +158,10 @@ impl Config {
     /// restarts only warns.
     pub(super) fn check_protection(&self) -> Result<(), ConfigError> {
         let ports = self.unprotected_ports();
-        if self.governance.mode == Mode::Open || ports.is_empty() || !is_new(self.data_dir.as_deref()) {
+        if self.governance.founding_mode() == Mode::Open
+            || ports.is_empty()
+            || !is_new(self.data_dir.as_deref())
+        {
             return Ok(());
         }
         Err(invalid("--governance", self.protection_problem(&ports)))
@@ -167,7 +178,7 @@ impl Config {
         format!(
             "the mode {} needs credentials, and other machines would send them without TLS ({}); set up TLS, listen on \
              127.0.0.1 only, or give --governance-without-tls if the network itself is protected",
-            self.governance.mode.as_str(),
+            self.governance.founding_mode().as_str(),
             ports.join(", ")
         )
     }

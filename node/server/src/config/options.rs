@@ -158,8 +158,8 @@ options! {
     #[arg(long, env = "SPINE_ADVERTISE_GRPC_ADDR", value_name = "HOST:PORT", help_heading = PORTS)]
     pub advertise_grpc_addr: Option<HostPort>,
 
-    /// Certificate of the HTTPS port, and of the gRPC port with --grpc-tls, in PEM form, followed by its
-    /// chain towards the root
+    /// Certificate of the ports for HTTPS, gRPC and etcd's API in PEM form, followed by its chain towards the
+    /// root
     #[arg(long, env = "SPINE_TLS_CERT", value_name = "FILE", help_heading = CLIENT_TLS)]
     pub tls_cert: Option<PathBuf>,
 
@@ -168,12 +168,13 @@ options! {
     pub tls_key: Option<PathBuf>,
 
     /// TLS on the port of the gRPC API, with the certificate of --tls-cert. `prefer`: also accepts plain
-    /// text. `require`: accepts only TLS [default: off]
+    /// text. `require`: accepts only TLS [default: require, if there is a certificate and the port is beyond
+    /// loopback, or if the mode `open` demands clients' certificates; otherwise off]
     #[arg(long, env = "SPINE_GRPC_TLS", value_name = "off|prefer|require", help_heading = CLIENT_TLS)]
     pub grpc_tls: Option<OrOff<TlsMode>>,
 
-    /// CAs in PEM form that sign the certificates of clients. A client may then show a certificate, and one
-    /// that no CA here has signed is refused [default: none is asked for]
+    /// CAs in PEM form that sign the certificates of clients. In the mode `open` each client needs one, and
+    /// only the ports that options name are on [default: none is asked for]
     #[arg(long, env = "SPINE_TLS_CLIENT_CA", value_name = "FILE", help_heading = CLIENT_TLS)]
     pub tls_client_ca: Option<PathBuf>,
 
@@ -181,7 +182,8 @@ options! {
     #[arg(long, env = "SPINE_TLS_CRL", value_name = "FILE", help_heading = CLIENT_TLS)]
     pub tls_crl: Option<PathBuf>,
 
-    /// With --tls-client-ca: whether clients without a certificate are refused [default: optional]
+    /// With --tls-client-ca: whether clients without a certificate are refused [default: require in the
+    /// mode `open`, in a dry run and without --governance; otherwise optional]
     #[arg(long, env = "SPINE_TLS_CLIENT_AUTH", value_name = "optional|require", help_heading = CLIENT_TLS)]
     pub tls_client_auth: Option<ClientAuth>,
 
@@ -219,8 +221,8 @@ options! {
 
     /// Requests that need a credential. `open`: none, so every client that reaches a port may do everything.
     /// `writes`: all writes. `all`: reads as well. It applies only when the cluster is created; `spine
-    /// governance mode` changes it later [default: serve needs it, unless the server has an identity; dev
-    /// open; init writes]
+    /// governance mode` changes it later [default: the mode of the server's data; dev open; writes for init, and for
+    /// serve with a first management token; otherwise serve needs it]
     #[arg(long, env = "SPINE_GOVERNANCE", value_name = "open|writes|all", help_heading = ACCESS)]
     pub governance: Option<String>,
 
@@ -434,7 +436,7 @@ options! {
     #[arg(long, env = "SPINE_ADVERTISE_ETCD_ADDR", value_name = "HOST:PORT", help_heading = ETCD)]
     pub advertise_etcd_addr: Option<HostPort>,
 
-    /// TLS on the port of etcd's API, like --grpc-tls [default: off]
+    /// TLS on the port of etcd's API, like --grpc-tls [default: as there]
     #[arg(long, env = "SPINE_ETCD_TLS", value_name = "off|prefer|require", help_heading = ETCD)]
     pub etcd_tls: Option<OrOff<TlsMode>>,
 

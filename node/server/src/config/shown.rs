@@ -12,7 +12,9 @@ use spine_replica::{
     tls::TlsMode,
 };
 
-use super::{Backups, ClientLimits, Config, DnsConfig, Endpoint, Founders, GovernanceConfig, Https, Mode};
+use super::{
+    Backups, ClientLimits, Config, DnsConfig, Endpoint, Founders, GovernanceConfig, Https, Mode, ModeSource,
+};
 
 impl Config {
     /// Returns each option with the value that may be shown.
@@ -171,7 +173,11 @@ fn governed(governance: &GovernanceConfig) -> [(&'static str, String); 6] {
     let management_token = is_set(governance.management_token.is_some());
     let kubernetes_token = is_set(governance.kubernetes_token_file.is_some());
     [
-        ("governance", governance.mode.as_str().to_owned()),
+        (
+            "governance",
+            if governance.mode_source == ModeSource::Cluster { "" } else { governance.mode.as_str() }
+                .to_owned(),
+        ),
         ("governance-dry-run", governance.dry_run.to_string()),
         ("governance-without-tls", governance.without_tls.to_string()),
         ("initial-management-token", management_token),

@@ -1,8 +1,8 @@
 //! First start of a server that has a founding secret and a list of servers: it joins their cluster, or founds
 //! one with them.
 //!
-//! Invariant: it founds only if every address has answered that it has no cluster. An address that is silent
-//! may belong to the cluster that exists.
+//! Invariant: it founds only if every address has answered that it has no cluster. An address that is silent,
+//! or answers without TLS, may belong to the cluster that exists.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -38,9 +38,6 @@ pub(crate) async fn find(identity: &ServerIdentity, own: &Peer, status: &WaitSta
     let mut logged = String::new();
     loop {
         let answers = ask_all(&identity.settings.servers, fingerprint).await;
-        if let Some(address) = plain_server(&answers) {
-            return Err(Error::PlainText(address.to_owned()));
-        }
         let reason = match decide(own, identity.settings.expect, &answers) {
             Ok(Found::Founders(founders)) => return Ok(Found::Founders(founders)),
             Ok(Found::Cluster(servers)) => {
@@ -79,14 +76,6 @@ pub(crate) async fn ask_all(servers: &[String], fingerprint: Fingerprint) -> Ans
     join_all(grpc_addresses(servers).into_iter().map(ask_name)).await.into_iter().flatten().collect()
 }
 
-/// Address of a server that has no identity, unless another one has a cluster with identities.
-pub(crate) fn plain_server(answers: &Answers) -> Option<&str> {
-    let plain = answers.iter().find(|(_, answer)| matches!(answer, Err(Error::PlainText(_))));
-    plain
-        .filter(|_| !answers.values().flatten().any(|server| server.has_cluster))
-        .map(|(address, _)| &**address)
-}
-
 /// Decides on the way. The error says what is missing.
 fn decide(own: &Peer, expected: usize, answers: &Answers) -> Result<Found, String> {
     let members = answers.iter().filter(|(_, answer)| answer.as_ref().is_ok_and(|server| server.has_cluster));
@@ -97,7 +86,10 @@ fn decide(own: &Peer, expected: usize, answers: &Answers) -> Result<Found, Strin
     let silent: Vec<_> =
         answers.values().filter_map(|answer| Some(answer.as_ref().err()?.to_string())).collect();
     if !silent.is_empty() {
-        return Err(silent.join("; "));
+        let is_plain = answers.values().any(|answer| matches!(answer, Err(Error::PlainText(_))));
+        let remedy = ". To join a cluster without identities, run `spine serve` with --join and --governance, as \
+                      the chart does with governance=open";
+        return Err(silent.join("; ") + if is_plain { remedy } else { "" });
     }
     let mut founders = BTreeMap::from([(&own.name, &own.address)]);
     for v1::DescribeResponse { name, peer_address, .. } in answers.values().flatten() {

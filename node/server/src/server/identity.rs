@@ -18,6 +18,7 @@ use super::{ServeError, certificates::Certificates};
 use crate::identity::{
     ServerIdentity,
     administration::Administration,
+    check_founding_mode,
     discovery::{self, Found},
     enrollment::Enrollment,
     keeper::{Keeper, RunningNode},
@@ -89,22 +90,27 @@ impl RunningIdentity {
     }
 
     /// Looks for the other servers if this one has a list of them and no cluster, and tells the node's settings.
+    /// Refuses to found an open cluster.
     pub(super) async fn find_cluster(
         &self,
         settings: &mut NodeSettings,
         certificates: &Certificates,
         status: &WaitStatus,
     ) -> Result<(), ServeError> {
-        let keeper =
-            self.keeper.as_ref().filter(|keeper| self.is_new && !keeper.identity.settings.servers.is_empty());
-        let Some((keeper, peers)) = keeper.zip(settings.peers.as_mut()) else { return Ok(()) };
-        match discovery::find(&keeper.identity, &self.own, status).await? {
-            Found::Founders(founders) => peers.founders = founders,
-            Found::Cluster(addresses) => {
-                keeper.reopen()?;
-                certificates.read_again()?;
-                peers.join = addresses;
+        let Some(keeper) = self.keeper.as_ref().filter(|_| self.is_new) else { return Ok(()) };
+        if let Some(peers) = settings.peers.as_mut().filter(|_| !keeper.identity.settings.servers.is_empty())
+        {
+            match discovery::find(&keeper.identity, &self.own, status).await? {
+                Found::Founders(founders) => peers.founders = founders,
+                Found::Cluster(addresses) => {
+                    keeper.reopen()?;
+                    certificates.read_again()?;
+                    peers.join = addresses;
+                }
             }
+        }
+        if settings.peers.as_ref().is_none_or(|peers| peers.join.is_empty()) {
+            check_founding_mode(settings.governance.mode, &settings.data_dir)?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use spine_replica::{World, internal::predecessors_ended};
 use super::{Draft, Founding, Prepared, Setup, SetupError};
 use crate::{
     config::{ConfigError, Options, invalid},
-    identity::discovery::{ask_all, plain_server},
+    identity::{check_founding_mode, has_backup},
     unquoted::toml_error,
 };
 
@@ -35,15 +35,6 @@ impl Setup {
             }
             // A member's keys are those of its cluster, and the secret may have been removed from the machine.
             let secret = if is_member { None } else { founding.secret()? };
-            if let Some(secret) = secret.as_ref().filter(|_| fallback.is_some())
-                && plain_server(&ask_all(&founding.servers, secret.authority()?.fingerprint()).await)
-                    .is_some()
-            {
-                if !draft.is_new {
-                    draft.identity.remove()?;
-                }
-                return Ok(Prepared { fallback, ..draft.prepared });
-            }
             if draft.is_new && secret.is_none() {
                 founding.check_alone(&draft)?;
             }
@@ -55,7 +46,7 @@ impl Setup {
             let mode = if draft.has_cluster { "open" } else { "writes" };
             draft.identity.settings.options.governance.get_or_insert_with(|| mode.to_owned());
             draft.find_address(None)?;
-            draft.config()?;
+            draft.check_mode()?;
             draft.check_move().await?;
             if let Some(secret) = secret {
                 draft.store_founding(&secret)?;
@@ -115,6 +106,16 @@ fn create_secret(recovery_file: &Path) -> Result<(FoundingSecret, String), Setup
 }
 
 impl Draft {
+    /// Checks the configuration, and the mode if this server is going to found a cluster. One with a list of
+    /// servers learns that only when it starts.
+    fn check_mode(&self) -> Result<(), SetupError> {
+        let config = self.config()?;
+        if !self.has_cluster && config.join.is_empty() && self.identity.settings.servers.is_empty() {
+            check_founding_mode(config.governance.mode, self.data_dir())?;
+        }
+        Ok(())
+    }
+
     fn store_founding(&mut self, secret: &FoundingSecret) -> Result<(), spine_identity::Error> {
         self.identity.settings.root = secret.root().map(|root| hex::encode(root.to_bytes()));
         self.identity.settings.recovery = secret.recovery_key().map(|key| hex::encode(key.as_bytes()));
@@ -154,7 +155,7 @@ impl Founding {
     fn check_alone(&self, draft: &Draft) -> Result<(), ConfigError> {
         let has_peers =
             !self.servers.is_empty() || draft.given.initial_cluster.is_some() || draft.given.join.is_some();
-        if draft.data_dir().join("checkpoint").exists() && !draft.has_cluster {
+        if has_backup(draft.data_dir()) && !draft.has_cluster {
             let problem = "the data directory holds a restored backup, which needs the keys of its cluster; name \
                            the recovery file of that cluster. If it had none, use `spine serve`";
             return Err(invalid("--founding-secret-file", problem));

@@ -59,8 +59,8 @@ pub struct Founding {
     #[arg(long, env = "SPINE_EXPECT", value_name = "N")]
     pub expect: Option<usize>,
 
-    /// Options in TOML for the case that the cluster exists and has no identities. This server then gets none
-    /// either, so one command serves new clusters and those of release 0.4.0
+    /// Options in TOML for the case that the data directory has a cluster without identities. This server then
+    /// gets none, so one command serves new clusters and such older ones
     #[arg(long, env = "SPINE_FALLBACK_SETTINGS", value_name = "TOML", hide_env_values = true)]
     pub fallback_settings: Option<String>,
 }

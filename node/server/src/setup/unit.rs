@@ -10,9 +10,8 @@ use rustix::{
     fd::OwnedFd,
     fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid},
 };
-use spine_identity::Error;
 
-use crate::config::{Options, combined, is_pipe};
+use crate::config::{Options, combined};
 
 /// Path of the server's configuration file.
 pub const CONFIG_FILE: &str = "/etc/spine/spine.toml";
@@ -20,55 +19,6 @@ pub const CONFIG_FILE: &str = "/etc/spine/spine.toml";
 /// Data directory of the unit. systemd makes it a link to the second one.
 pub(super) const DATA_DIR: &str = "/var/lib/spine";
 const PRIVATE_DATA_DIR: &str = "/var/lib/private/spine";
-/// Lines of the packaged file that would undo an identity. The package can't leave them out, because an upgrade
-/// would replace the file of every server whose operator hasn't edited it.
-const OPEN_SERVER: [&str; 2] = [r#"grpc-addr = "127.0.0.1:8502""#, r#"governance = "open""#];
-
-/// Configuration file in which those lines have become comments.
-#[derive(Debug)]
-pub struct EditedFile {
-    /// Path of the file.
-    pub path: PathBuf,
-    /// Lines that were changed.
-    pub lines: Vec<&'static str>,
-    before: String,
-}
-
-impl EditedFile {
-    /// Edits a file. `None` if it has none of the lines, or is a pipe.
-    ///
-    /// # Errors
-    /// The file can't be read or written.
-    pub fn edit(path: &Path) -> Result<Option<Self>, Error> {
-        if is_pipe(path) {
-            return Ok(None);
-        }
-        let failed = |source| Error::File { path: path.to_owned(), source };
-        let before = crate::definitions::encoding::read(path).map_err(failed)?;
-        let (mut text, mut lines) = (String::new(), Vec::new());
-        for line in before.split_inclusive('\n') {
-            if let Some(packaged) = OPEN_SERVER.into_iter().find(|packaged| *packaged == line.trim()) {
-                text.push_str("# ");
-                lines.push(packaged);
-            }
-            text.push_str(line);
-        }
-        if lines.is_empty() {
-            return Ok(None);
-        }
-        // In place, so that the file keeps its owner and its mode.
-        fs::write(path, text).map_err(failed)?;
-        Ok(Some(Self { path: path.to_owned(), lines, before }))
-    }
-
-    /// Puts the lines back.
-    ///
-    /// # Errors
-    /// The file can't be written.
-    pub fn undo(self) -> Result<(), Error> {
-        fs::write(&self.path, self.before).map_err(|source| Error::File { path: self.path, source })
-    }
-}
 
 /// Configuration file of the unit, if the machine has one.
 #[doc(hidden)]
