@@ -234,6 +234,14 @@ impl Client {
         Self::over(Caller { consistency: proto::Consistency::Stale, ..self.kv.caller().clone() })
     }
 
+    /// Returns the same client without its token, to see what everybody may read. It shares the connections, and so
+    /// still shows its certificate.
+    #[doc(hidden)]
+    pub fn anonymous(&self) -> Self {
+        let caller = self.kv.caller();
+        Self::over(Caller { pool: caller.pool.anonymous(), ..caller.clone() })
+    }
+
     /// Policies, roles, tokens, auth methods, binding rules and prepared queries.
     pub fn objects(&self) -> Objects {
         Objects::new(self.kv.caller().clone())

@@ -109,6 +109,8 @@ pub(crate) struct Pool {
     deadline: Duration,
     /// True if its calls go to nobody but the host's agent, if the client was pointed at one.
     is_for_host: bool,
+    /// True if its calls go without the token.
+    is_anonymous: bool,
 }
 
 struct Shared {
@@ -148,7 +150,12 @@ impl Pool {
         if settings.follow_members && settings.in_process.is_none() {
             runtime::background()?.spawn(follow::follow(Arc::downgrade(&shared)));
         }
-        Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX), is_for_host: false })
+        Ok(Self {
+            shared,
+            deadline: settings.deadline.min(DURATION_MAX),
+            is_for_host: false,
+            is_anonymous: false,
+        })
     }
 
     pub(crate) fn needs_agent(&self) -> bool {
@@ -158,6 +165,11 @@ impl Pool {
     /// Returns the same pool with another deadline for calls.
     pub(crate) fn within(&self, deadline: Duration) -> Self {
         Self { deadline: deadline.min(DURATION_MAX), ..self.clone() }
+    }
+
+    /// Returns the same pool for calls without the token.
+    pub(crate) fn anonymous(&self) -> Self {
+        Self { is_anonymous: true, ..self.clone() }
     }
 
     /// Returns the same pool for a write to a node. An empty name means the recipient's own.
@@ -242,7 +254,7 @@ impl Pool {
         mut request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Status> {
         let end = Instant::now() + self.deadline;
-        request.headers_mut().extend(self.shared.request((), end).await.into_parts().0.into_headers());
+        request.headers_mut().extend(self.request((), end).await.into_parts().0.into_headers());
         let servers = self.shared.servers.list();
         let server = servers.at(servers.preferred());
         let channel = Channel::clone(&server.connection(Traffic::Streams));
@@ -280,18 +292,18 @@ impl Pool {
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.shared.servers.list().addresses()
     }
-}
 
-impl Shared {
     /// Creates a request with the credential. A token file is awaited until `end` at most.
     async fn request<T>(&self, message: T, end: Instant) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(authorization) = &self.authorization {
+        if let Some(authorization) = self.shared.authorization.as_ref().filter(|_| !self.is_anonymous) {
             request.metadata_mut().insert("authorization", authorization.value(end).await);
         }
         request
     }
+}
 
+impl Shared {
     /// Records that a server has failed. The next call or stream starts at another one.
     fn failed(&self, server: &Server, reason: &dyn fmt::Display) {
         let is_news = server.failed();

@@ -3,8 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+#[path = "mirror/exposure.rs"]
+mod exposure;
 #[path = "mirror/import.rs"]
 mod import;
+#[path = "mirror/late.rs"]
+mod late;
 #[path = "mirror/numbers.rs"]
 mod numbers;
 #[path = "mirror/restore.rs"]
@@ -354,7 +358,7 @@ fn a_cutover_makes_consul_refuse_writes() {
     let may_write = || http::put_key(old.http_addr(), &format!("app/a?token={client}"), "1");
     let operator =
         Operator { spine: new.grpc, old: format!("consul {} --old-token {root}", old.http_addr()) };
-    let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "--public");
     assert!(may_write());
     await_key(&new, "app/a", Some("1"));
     operator.sees("mirror cutover app/", 0, "refuses writes that rest on spine-mirror-app");
@@ -400,7 +404,8 @@ fn keys_move_from_etcd_and_back() {
     }
     let new = server(place.path(), "new");
     let operator = Operator { spine: new.grpc, old: format!("etcd {url} --old-user root:pw") };
-    let mut mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    operator.sees("mirror OLD", REFUSED, "Spine would show them to everybody");
+    let mut mirror = operator.start_mirror(&place.path().join("mirror"), "--public");
     operator.awaits("mirror compare OLD", "keys: 3, instances: 0, differences: 0");
     operator.sees("mirror compare OLD", 0, "lease 0000000000000007");
     operator.sees("kv get /app/leased", 3, "");

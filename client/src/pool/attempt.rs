@@ -305,7 +305,7 @@ impl Pool {
         call: &dyn Exchange,
     ) -> Result<(), Failure> {
         let (shared, server) = (&*self.shared, servers.at(at));
-        let mut request = shared.request((), end).await;
+        let mut request = self.request((), end).await;
         let now = Instant::now();
         request.set_timeout(end.saturating_duration_since(now));
         if let Some(number) = &attempt.number {

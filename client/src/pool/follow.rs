@@ -20,7 +20,7 @@ pub(super) async fn follow(pool: Weak<Shared>) {
     loop {
         let Some(shared) = pool.upgrade() else { return };
         let lost = shared.lost.clone();
-        let pool_of_now = Pool { shared, deadline: READ_WITHIN, is_for_host: false };
+        let pool_of_now = Pool { shared, deadline: READ_WITHIN, is_for_host: false, is_anonymous: false };
         // A failed read leaves the servers unchanged.
         if let Ok(mut members) = members(&pool_of_now).await
             && !pool_of_now.needs_agent()

@@ -110,7 +110,7 @@ impl<T: Message> ServedStream<T> {
         timing: MessageTiming,
         end: Instant,
     ) -> Result<Self, Failure> {
-        let request = pool.shared.request(request, end).await;
+        let request = pool.request(request, end).await;
         let connection = server.connection(Traffic::Streams);
         let opening = async {
             let mut messages = R::send(Channel::clone(&connection), request).await?.into_inner();

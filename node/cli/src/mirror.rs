@@ -10,6 +10,7 @@ use std::{
 
 use clap::{Args, Subcommand, ValueEnum};
 use futures::FutureExt;
+use rustls::AlertDescription;
 use serde::Serialize;
 use spine_client::{Client, proto as v1};
 use spine_core::mirror::Side;
@@ -23,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::old::{OldKind, OldOptions};
 use super::{
     Connection, Format, Printing, Streams,
-    exit::Failure,
+    exit::{Failure, tls_error},
     facts::{Fact, Report, print_report},
     print::{self, Row},
     progress,
@@ -92,6 +93,7 @@ enum MirrorCommand {
 }
 
 #[derive(Args, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 struct MirrorRun {
     /// Address of the old registry: HOST, HOST:PORT or a URL [default: the one in the variables of its own
     /// command line]
@@ -110,6 +112,9 @@ struct MirrorRun {
     /// Let --overwrite replace keys although a migration into this cluster has ended
     #[arg(long, requires = "overwrite")]
     again: bool,
+    /// Copy keys that need a credential in the old registry, although everybody may read them in Spine
+    #[arg(long)]
+    public: bool,
     /// Accept this cluster in the place of the one from which the copies are. The refusal of a start gives
     /// its name
     #[arg(long, value_name = "NAME")]
@@ -186,6 +191,7 @@ impl MirrorRun {
         let settings = Settings {
             prefixes: is_chosen.then(|| self.prefix.into_iter().map(Into::into).collect()),
             overwrite: self.overwrite,
+            is_public_allowed: self.public || demands_certificate(connection, &client).await?,
         };
         telemetry::init_logging(LogLevel::default(), LogFormat::default())
             .map_err(|error| Failure::Usage(error.to_string()))?;
@@ -199,6 +205,25 @@ impl MirrorRun {
         };
         Ok(spine_mirror::run(client, old, settings, stop.boxed()).await?)
     }
+}
+
+/// True if Spine refuses clients without a certificate. Its keys are then protected, also where they need no token.
+async fn demands_certificate(connection: &Connection, client: &Client) -> Result<bool, Failure> {
+    /// The connection may end before the client has read the server's alert.
+    const ATTEMPTS: usize = 5;
+    if connection.tls.certificate.is_none() || !connection.has_tls() {
+        return Ok(false);
+    }
+    let mut stranger = connection.clone().anonymous();
+    (stranger.tls.certificate, stranger.tls.key) = (None, None);
+    let addresses = format!("https://{}", client.servers().join(","));
+    for _ in 0..ATTEMPTS {
+        let Err(error) = stranger.client_for(&addresses)?.members.server_status().await else { break };
+        if tls_error(&error) == Some(&rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Checks that files can be created in the directory. The first export may come weeks after the start, in a

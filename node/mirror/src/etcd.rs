@@ -77,6 +77,21 @@ impl Etcd {
         http::json(self.post("/v3/kv/range", request).await?).await
     }
 
+    /// True if a client without a credential may read a key or an interval.
+    async fn anybody_reads(&self, range: Value) -> Result<bool> {
+        let body = rights_check(&range).to_string();
+        let Some(response) =
+            self.http.send_anonymously(Method::POST, "/v3/kv/txn", |it| it.body(body)).await?
+        else {
+            return Ok(false);
+        };
+        match http::json::<Value>(response).await {
+            // etcd's answer to a request without a user, and a proxy's to one without a certificate.
+            Err(Error::Refused { status: StatusCode::BAD_REQUEST, .. }) => Ok(false),
+            answer => answer.map(|_| true),
+        }
+    }
+
     /// Changes the permission for a prefix in its role, if the role has one.
     async fn switch_role(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
         let name = rule_name(prefix);
@@ -118,10 +133,7 @@ impl KeyStore for Etcd {
 
     async fn check_reads(&self, prefixes: &[Key]) -> Result<()> {
         for prefix in prefixes {
-            // etcd checks the rights for both branches of a transaction, and reads nothing for the one that
-            // it doesn't take.
-            let request = json!({"failure": [{"request_range": interval(prefix)}]});
-            match self.call("/v3/kv/txn", &request).await {
+            match self.call("/v3/kv/txn", &rights_check(&interval(prefix))).await {
                 Err(Error::Refused { status, .. }) if status == StatusCode::FORBIDDEN => {
                     return Err(Error::Unusable(format!(
                         "the user may not read all keys under {}; give it that right. At the first start, \
@@ -140,6 +152,10 @@ impl KeyStore for Etcd {
         Ok(found.kvs.pop().map(|row| row.decode().1))
     }
 
+    async fn is_public(&self, key: &Key) -> Result<bool> {
+        self.anybody_reads(json!({"key": to_base64(key)})).await
+    }
+
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
         let progress = Progress::at(position);
         let watch = Watch { etcd: self, prefix, progress, response: None, buffer: Vec::new() };
@@ -151,19 +167,31 @@ impl KeyStore for Etcd {
     }
 
     async fn write(&self, batch: &[Write]) -> Result<()> {
-        let op = |(key, content): &Write| match content {
-            Some(content) => {
-                json!({"request_put": {"key": to_base64(key), "value": to_base64(&content.value)}})
-            }
-            None => json!({"request_delete_range": {"key": to_base64(key)}}),
-        };
-        let ops: Value = batch.iter().map(op).collect();
+        let ops: Value = batch.iter().map(operation).collect();
         self.call("/v3/kv/txn", &json!({"success": ops})).await.map(drop)
     }
 }
 
 #[async_trait]
 impl OldKeyStore for Etcd {
+    async fn without_public(&self, prefix: &Key, keys: Vec<Key>) -> Result<Vec<Key>> {
+        Ok(if self.anybody_reads(interval(prefix)).await? { Vec::new() } else { keys })
+    }
+
+    async fn write_if(&self, write: &Write, expected: Option<&Entry>) -> Result<bool> {
+        let key = to_base64(&write.0);
+        let row = self.range(&json!({"key": key})).await?.kvs.pop();
+        // The revision 0 stands for an absent key.
+        let revision = row.as_ref().map_or(0, |row| row.mod_revision);
+        if row.map(|row| row.decode().1).as_ref() != expected {
+            return Ok(false);
+        }
+        let compare = json!({"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision});
+        let answer =
+            self.call("/v3/kv/txn", &json!({"compare": [compare], "success": [operation(write)]})).await?;
+        Ok(answer["succeeded"] == true)
+    }
+
     async fn identity(&self) -> Result<Identity> {
         let answer = self.call("/v3/kv/txn", &json!({})).await?;
         let id = answer["header"]["cluster_id"].as_str().map(str::to_owned);
@@ -323,6 +351,19 @@ impl Progress {
         }
         self.created_before = created;
     }
+}
+
+fn operation((key, content): &Write) -> Value {
+    match content {
+        Some(content) => json!({"request_put": {"key": to_base64(key), "value": to_base64(&content.value)}}),
+        None => json!({"request_delete_range": {"key": to_base64(key)}}),
+    }
+}
+
+/// Transaction that needs the right to read a range. etcd checks the rights for both branches, and reads nothing
+/// for the one that it doesn't take.
+fn rights_check(range: &Value) -> Value {
+    json!({"failure": [{"request_range": range}]})
 }
 
 /// Keys with a prefix, as etcd names them. A zero byte is the first key, and stands for no end.

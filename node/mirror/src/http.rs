@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use reqwest::{Client, Method, RequestBuilder, Response, Url, redirect};
+use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url, redirect};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::Value;
 use spine_net::{Authorities, ClientTls};
@@ -32,6 +32,8 @@ pub struct TlsPem {
 /// Client of one server.
 pub(crate) struct Http {
     client: Client,
+    /// The same without the mirror's certificate. `None` if it has none.
+    without_certificate: Option<Client>,
     /// URL without a slash at its end.
     base: String,
 }
@@ -41,23 +43,20 @@ impl Http {
         let base = base_url(address, default_port, tls.ca.is_some() || tls.identity.is_some())?;
         let unusable =
             |error| Error::Usage(format!("a certificate or key for the old registry can't be used: {error}"));
-        let mut settings = ClientTls::trusting(match &tls.ca {
-            Some(ca) => Authorities::none().with_pem(ca).map_err(unusable)?,
-            // A machine without CAs, such as a small container, can still use plain text.
-            None if base.starts_with("http:") => Authorities::none(),
-            None => Authorities::of_machine(),
-        });
-        if let Some(identity) = &tls.identity {
-            settings = settings.showing_pem(identity).map_err(unusable)?;
-        }
-        let client = Client::builder()
-            .tls_backend_preconfigured(settings.offering(&["http/1.1"]))
-            .connect_timeout(CONNECT_TIME)
-            .read_timeout(SILENCE_MAX)
-            // The credential is for this server alone.
-            .redirect(redirect::Policy::none())
-            .no_proxy();
-        Ok(Self { client: client.build()?, base })
+        let trusting = || -> Result<ClientTls> {
+            Ok(ClientTls::trusting(match &tls.ca {
+                Some(ca) => Authorities::none().with_pem(ca).map_err(unusable)?,
+                // A machine without CAs, such as a small container, can still use plain text.
+                None if base.starts_with("http:") => Authorities::none(),
+                None => Authorities::of_machine(),
+            }))
+        };
+        let plain = client(trusting()?)?;
+        let Some(identity) = &tls.identity else {
+            return Ok(Self { client: plain, without_certificate: None, base });
+        };
+        let client = client(trusting()?.showing_pem(identity).map_err(unusable)?)?;
+        Ok(Self { client, without_certificate: Some(plain), base })
     }
 
     pub(crate) fn base(&self) -> &str {
@@ -67,6 +66,39 @@ impl Http {
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         self.client.request(method, format!("{}{path}", self.base))
     }
+
+    /// Sends a request without the mirror's certificate. `None` if the server demands a certificate or another
+    /// credential for it.
+    pub(crate) async fn send_anonymously(
+        &self,
+        method: Method,
+        path: &str,
+        complete: impl FnOnce(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Option<Response>> {
+        let client = self.without_certificate.as_ref().unwrap_or(&self.client);
+        match complete(client.request(method, format!("{}{path}", self.base))).send().await {
+            Ok(response) if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+                // The connection is used again only if the body was read.
+                response.bytes().await?;
+                Ok(None)
+            }
+            Ok(response) => Ok(Some(response)),
+            // A refused handshake shows as an alert, a reset or a closed connection. A mistake here publishes nothing.
+            Err(error) if self.without_certificate.is_some() && !error.is_timeout() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+fn client(tls: ClientTls) -> reqwest::Result<Client> {
+    Client::builder()
+        .tls_backend_preconfigured(tls.offering(&["http/1.1"]))
+        .connect_timeout(CONNECT_TIME)
+        .read_timeout(SILENCE_MAX)
+        // The credential is for this server alone.
+        .redirect(redirect::Policy::none())
+        .no_proxy()
+        .build()
 }
 
 /// Completes `HOST`, `HOST:PORT` or a URL. An error doesn't repeat the address, which may hold a password.
@@ -158,10 +190,7 @@ mod tests {
             (404, "<html>\n</html>", "404 Not Found; check its kind and URL"),
             (401, "one\ntwo\n", "401 Unauthorized: one two; check the mirror's credential for it"),
         ] {
-            let error = Error::Refused {
-                status: reqwest::StatusCode::from_u16(status).unwrap(),
-                text: message(body),
-            };
+            let error = Error::Refused { status: StatusCode::from_u16(status).unwrap(), text: message(body) };
             assert_eq!(error.to_string(), format!("the old registry answers {expected}"));
         }
     }

@@ -20,6 +20,8 @@
 //! A copy is deleted after three checks: `inspector.rs` finds the known cluster and all rights, `keys/guard.rs`
 //! admits the deletion, and the owner says that this very key is gone. The count of deletions is durable before one
 //! is sent. After a restore of Spine, `keys/copier/restore.rs` holds all changes of the old registry's keys.
+//!
+//! `keys/exposure.rs` keeps protected keys out of a Spine that would show them to everybody.
 
 mod condition;
 mod consul;
@@ -50,7 +52,7 @@ use self::{
     etcd::Etcd,
     http::Http,
     identity::KnownCluster,
-    keys::{KeyStore, OldKeyStore},
+    keys::{KeyStore, OldKeyStore, exposure},
     record::Record,
     services::{Catalog, Catalogs},
     spine::Spine,
@@ -151,6 +153,15 @@ impl OldRegistry {
             consul.definitions(&kinds).await
         };
         reading.boxed()
+    }
+
+    /// Checks that Spine doesn't show everybody the keys that this registry protects in general.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] if it does. Or a registry can't be used.
+    pub fn check_exposure(self, client: spine_client::Client) -> BoxFuture<'static, Result<()>> {
+        async move { exposure::check_prefix(&*self.keys, &Spine::without_lock(client), &Key::new()).await }
+            .boxed()
     }
 
     /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record,

@@ -12,7 +12,7 @@ use spine_client::{
 };
 use spine_core::{
     Key,
-    mirror::{Safeguard, Subject},
+    mirror::{Safeguard, Side, Subject},
 };
 use tokio::{
     sync::watch,
@@ -26,7 +26,7 @@ use crate::{
     keys::{
         copier::{KeyCopier, Stores, restore},
         export::ExportDirectory,
-        quoted,
+        exposure, probe, quoted,
     },
     note::Note,
     numbers::Skipper,
@@ -53,6 +53,8 @@ pub struct Settings {
     /// True if keys of Spine may be lost: those under a new prefix, if the mirror gets the lock within a
     /// minute, and the copies from another address.
     pub overwrite: bool,
+    /// True if keys are copied although Spine shows them without a token, and the old registry doesn't.
+    pub is_public_allowed: bool,
 }
 
 /// Mirrors until `stop` completes. While another mirror runs, this one waits to take its place. If the
@@ -60,8 +62,8 @@ pub struct Settings {
 ///
 /// # Errors
 /// At the start, a prefix is invalid, a registry can't be used, a credential can't read all that is mirrored,
-/// the old registry is another cluster or Spine itself, or keys would be replaced after a migration has
-/// ended. Or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
+/// the old registry is another cluster or Spine itself, protected keys would be published, or keys would be
+/// replaced after a migration has ended. Or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
 pub fn run(
     client: Client,
     old: OldRegistry,
@@ -96,7 +98,13 @@ async fn keep_running(
     let mut start = Start::new(&old.origin, settings, status.as_ref(), began)?;
     // A wrong address or credential must show before Spine begins to refuse writes.
     let roots = [&before.ownership.roots(), start.prefixes()].concat();
-    old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;
+    let spine = Spine::without_lock(client.clone());
+    old.check(&spine, &roots, &before).await?;
+    if !settings.is_public_allowed {
+        for root in roots.iter().filter(|root| before.ownership.owner(&probe(root)) != Some(Side::Spine)) {
+            exposure::check_prefix(&*old.keys, &spine, root).await?;
+        }
+    }
     if settings.overwrite {
         overwrite::check(client, old, status.as_ref(), start.prefixes()).await?;
     }
@@ -209,8 +217,9 @@ async fn copy(spine: &Spine, old: &OldRegistry, settings: &Settings, earlier_roo
     let missing = missing_prefixes(settings, &record).inspect(|note| tracing::warn!("{note}"));
     let skipper = Skipper::start(&*old.keys, spine, &roots).await;
     let inspector = &Inspector::new(&*old.keys, spine, &record, old.accepted.as_deref());
+    let exports = &ExportDirectory::new(old.export_dir.clone());
     let stores =
-        Stores { old: &*old.keys, spine, inspector, exports: &ExportDirectory(old.export_dir.clone()) };
+        Stores { old: &*old.keys, spine, inspector, exports, is_public_allowed: settings.is_public_allowed };
     let of_keys: Vec<_> =
         roots.iter().map(|root| Condition::new(format!("keys under {}", quoted(root)))).collect();
     let of_services = Condition::new("services".to_owned());

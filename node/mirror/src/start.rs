@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn overwriting(prefixes: Option<Vec<Key>>) -> Start {
-        let settings = Settings { prefixes, overwrite: true };
+        let settings = Settings { prefixes, overwrite: true, ..Settings::default() };
         Start::new("consul http://old:8500", &settings, None, Instant::now()).unwrap()
     }
 

@@ -13,6 +13,7 @@ use spine_testbed::process::Process;
 use spine_tests::{
     http,
     mirror::{Operator, put},
+    server::REFUSED,
     spine_process::SpineProcess,
 };
 use tempfile::TempDir;
@@ -423,7 +424,7 @@ fn what_consul_hides_is_listed() {
 
 /// The real Consul of these tests has no templated policies, so a second Spine stands in for it.
 #[test]
-fn rights_that_the_datacenter_or_the_mode_would_widen_are_named() {
+fn rights_that_the_datacenter_or_the_mode_would_widen_are_refused() {
     let start = |mode, datacenter| {
         let ports = ["--dns-addr", "off", "--etcd-addr", "off"];
         SpineProcess::dev_with(&[["--governance", mode, "--datacenter", datacenter], ports].concat())
@@ -438,14 +439,11 @@ fn rights_that_the_datacenter_or_the_mode_would_widen_are_named() {
     let recent = json!({"Name": "recent", "Rules": r#"mesh = "write" peering = "read""#});
     old.put(&format!("/v1/acl/policy?token={old_root}"), &recent.to_string());
     let words = format!("consul {} CONSUL_HTTP_TOKEN={old_root} SPINE_TOKEN={new_root}", old.http_addr());
-    let (_, output) = Operator { spine: new.grpc_addr(), old: words }.run("mirror import OLD --dry-run");
+    let operator = Operator { spine: new.grpc_addr(), old: words };
+    operator.sees("mirror import OLD", REFUSED, "Spine would show them to everybody");
+    let (_, output) = operator.run("mirror import OLD --dry-run --public");
     assert_has(
         &output.split_whitespace().collect::<Vec<_>>().join(" "),
-        &[
-            "role only-new left out: it is limited to datacenters",
-            "role both new",
-            "policy recent new",
-            "Spine needs no credential for them",
-        ],
+        &["role only-new left out: it is limited to datacenters", "role both new", "policy recent new"],
     );
 }

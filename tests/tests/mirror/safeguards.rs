@@ -82,7 +82,7 @@ fn lose_rights(place: &Path, token: &Token, acl: &str) {
         spine: new.grpc,
         old: format!("consul {} CONSUL_HTTP_TOKEN_FILE={}", token.server, file.display()),
     };
-    let mirror = operator.start_mirror(&place.join("mirror"), "");
+    let mirror = operator.start_mirror(&place.join("mirror"), "--public");
     operator.awaits("mirror status", "up to date");
     for words in ["mirror OLD", "mirror compare OLD"] {
         operator.sees(&format!("{words} CONSUL_HTTP_TOKEN_FILE="), 1, "set CONSUL_HTTP_TOKEN");

@@ -56,6 +56,8 @@ impl Migration {
         let mut command = mirror_command(servers)?;
         old.name_in(&mut command, User::Mirror);
         command.env("SPINE_TOKEN", User::Mirror.secret()).args(ROOTS.map(|root| format!("--prefix={root}")));
+        // The old registry always has access control, and the cluster may have none.
+        command.arg("--public");
         command.arg("--export-dir").arg(directory.join(OLD_DATA));
         let mirror = Program::start("mirror", command, directory)?;
         if mirror.await_line(&mut 0, &[UP_TO_DATE], READY_WITHIN).await.is_none() {

@@ -26,7 +26,10 @@ use self::{
     deletions::Deletions,
     plan::{Plan, Verdict},
 };
-use super::old::{OldKind, OldOptions};
+use super::{
+    demands_certificate,
+    old::{OldKind, OldOptions},
+};
 use crate::{
     Connection, Format, Streams,
     exit::Failure,
@@ -48,6 +51,9 @@ pub(super) struct Import {
     /// in Spine
     #[arg(long)]
     overwrite: bool,
+    /// Go on although everybody may read keys in Spine that need a credential in Consul
+    #[arg(long)]
+    public: bool,
     #[command(flatten)]
     old: OldOptions,
 }
@@ -84,9 +90,14 @@ impl Import {
         if self.old.no_services {
             return Err(Failure::Usage("an import copies no services: leave out --no-services".into()));
         }
-        let reading = self.old.open(self.kind, self.url)?.definitions(config_kinds().collect());
+        let old = self.old.open(self.kind, self.url)?;
+        let reading = old.clone().definitions(config_kinds().collect());
         let client = connection.lasting_client(streams).await?;
         let definitions = progress::during(streams, "reading Consul", reading).await?;
+        // The imported rules would seem to protect the keys.
+        if !self.public && !demands_certificate(connection, &client).await? {
+            old.check_exposure(client.clone()).await?;
+        }
         let governance = client.governance.status().await?;
         let enforced = if governance.dry_run { GovernanceMode::Open } else { governance.mode() };
         let mut notes = Vec::from_iter(default_policy_note(definitions.allows_by_default, enforced));
@@ -157,9 +168,6 @@ fn default_policy_note(consul_allows: Option<bool>, mode: GovernanceMode) -> Opt
     match (consul_allows?, mode) {
         (false, GovernanceMode::Open) => Some(
             "Consul denies what no rule or intention names, and Spine allows it until `spine governance mode all`",
-        ),
-        (false, GovernanceMode::Writes) => Some(
-            "Consul denies reads that no rule allows, and Spine needs no credential for them until `spine governance mode all`",
         ),
         (true, GovernanceMode::Open) | (false, _) => None,
         (true, _) => Some("Consul allows what no rule or intention names, and Spine denies it"),

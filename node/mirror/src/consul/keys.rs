@@ -1,9 +1,12 @@
 //! Keys in Consul, and the policies by which its clients write them.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
-use serde::Deserialize;
+use reqwest::Method;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 use spine_core::{
     Index, Key, KeyRange,
@@ -14,7 +17,7 @@ use spine_core::{
 use super::{Answer, Consul, escaped};
 use crate::{
     Error, Result,
-    http::{from_base64, to_base64},
+    http::{self, from_base64, to_base64},
     identity::Identity,
     keys::{
         Content, Entry, KeyStore, Keys, Listing, OldKeyStore, PROBE, Update, Write, probe, quoted, rule_name,
@@ -30,6 +33,8 @@ struct KeyWire {
     flags: u64,
     #[serde(default)]
     session: String,
+    #[serde(default)]
+    modify_index: u64,
 }
 
 /// Policy or session in a list.
@@ -65,6 +70,10 @@ impl KeyStore for Consul {
         Ok(keys(answer)?.remove(key))
     }
 
+    async fn is_public(&self, key: &Key) -> Result<bool> {
+        Ok(self.read_anonymously::<IgnoredAny>(&format!("/v1/kv/{}", escaped(key))).await?.is_some())
+    }
+
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
         let answers = self.answers(list_path(prefix), position);
         answers.map(|answer| keys(answer?).map(Update::All)).boxed()
@@ -95,6 +104,30 @@ impl KeyStore for Consul {
 
 #[async_trait]
 impl OldKeyStore for Consul {
+    async fn without_public(&self, prefix: &Key, mut keys: Vec<Key>) -> Result<Vec<Key>> {
+        let names = self.read_anonymously::<Vec<String>>(&format!("/v1/kv/{}?keys", escaped(prefix))).await?;
+        let public: BTreeSet<Key> = names.into_iter().flatten().map(Key::from).collect();
+        keys.retain(|key| !public.contains(key));
+        Ok(keys)
+    }
+
+    async fn write_if(&self, (key, content): &Write, expected: Option<&Entry>) -> Result<bool> {
+        let path = format!("/v1/kv/{}", escaped(key));
+        let answer = self.read::<Vec<KeyWire>>(&format!("{path}?consistent")).await?;
+        // The index 0 stands for an absent key.
+        let index = answer.value.first().map_or(0, |row| row.modify_index);
+        if keys(answer)?.get(key) != expected {
+            return Ok(false);
+        }
+        let request = match content {
+            Some(Content { value, flags }) => {
+                self.request(Method::PUT, &format!("{path}?cas={index}&flags={flags}")).body(value.clone())
+            }
+            None => self.request(Method::DELETE, &format!("{path}?cas={index}")),
+        };
+        http::json(request.send().await?).await
+    }
+
     async fn identity(&self) -> Result<Identity> {
         // A cluster may have no CA, and a token may not see the servers.
         let optional = |path: &'static str| async move {

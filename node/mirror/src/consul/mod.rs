@@ -16,6 +16,7 @@ use futures::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_encode};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
+use spine_model::objects::NO_SECRET;
 use tokio::time::sleep;
 
 pub use self::definitions::{Definitions, Unread};
@@ -67,7 +68,20 @@ impl Consul {
     }
 
     async fn read<T: DeserializeOwned + Default>(&self, path: &str) -> Result<Answer<T>> {
-        let response = self.request(Method::GET, path).send().await?;
+        Self::decode(self.request(Method::GET, path).send().await?).await
+    }
+
+    /// Reads without a credential. `None` if that is refused.
+    async fn read_anonymously<T: DeserializeOwned + Default>(&self, path: &str) -> Result<Option<T>> {
+        // Without any token, an agent would use its default token.
+        let complete = |request: RequestBuilder| request.header("x-consul-token", NO_SECRET);
+        match self.http.send_anonymously(Method::GET, path, complete).await? {
+            Some(response) => Ok(Some(Self::decode(response).await?.value)),
+            None => Ok(None),
+        }
+    }
+
+    async fn decode<T: DeserializeOwned + Default>(response: Response) -> Result<Answer<T>> {
         // A 404 without an index comes from another server. Taken for an empty list, it would delete all
         // copies.
         let Some(index) = header(&response, "x-consul-index").and_then(|index| index.parse().ok()) else {

@@ -7,6 +7,7 @@
 //! a credential may not read, but a read of one key fails.
 
 mod cutover;
+mod late;
 #[cfg(test)]
 mod property;
 pub(crate) mod restore;
@@ -23,10 +24,11 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use self::restore::SpineCluster;
+use self::{late::LateWrites, restore::SpineCluster};
 use super::{
     Changes, Content, Entry, KeyStore, OldKeyStore, SpineKeyStore, Update, Write, counted,
     export::Exports,
+    exposure::{self, Exposure},
     guard::Guard,
     plan::{self, KnownKeys, Verdict},
     quoted,
@@ -35,7 +37,6 @@ use crate::{
     Error, Result,
     condition::Condition,
     inspector::{Age, CHECK_INTERVAL, Inspector},
-    note::Note,
     pair::{self, Pair, SIDES},
     record::{Record, Slot},
 };
@@ -52,6 +53,8 @@ pub(crate) struct Stores<'a> {
     pub(crate) spine: &'a dyn SpineKeyStore,
     pub(crate) inspector: &'a Inspector<'a>,
     pub(crate) exports: &'a dyn Exports,
+    /// True if keys are copied to Spine without the check of their [exposure].
+    pub(crate) is_public_allowed: bool,
 }
 
 /// Copier of the keys under one prefix.
@@ -70,10 +73,10 @@ pub(crate) struct KeyCopier<'a> {
     locked: BTreeSet<Key>,
     /// Those of them that both sides have. Each update reports on these, and etcd may have thousands of others.
     locked_with_copy: BTreeSet<Key>,
-    /// Keys that the other side can't store, with the reason.
+    /// Keys that the other side can't store or would publish, with the reason.
     unfit: BTreeMap<Key, &'static str>,
-    /// Number of late writes, and the key of the last one.
-    late_writes: (u64, Key),
+    exposure: Exposure,
+    late: LateWrites,
 }
 
 /// Result of reading both sides and copying the differences.
@@ -102,7 +105,8 @@ impl<'a> KeyCopier<'a> {
             locked: BTreeSet::new(),
             locked_with_copy: BTreeSet::new(),
             unfit: BTreeMap::new(),
-            late_writes: (0, Key::new()),
+            exposure: Exposure::default(),
+            late: LateWrites::default(),
         }
     }
 
@@ -201,6 +205,7 @@ impl<'a> KeyCopier<'a> {
     /// Repeats the checks, and keeps the guard's revision within Spine's history.
     async fn check(&mut self) -> Result<()> {
         self.inspect(Age::Recent).await?;
+        self.repeat_undos().await?;
         if self.prefixes_of_spine().next().is_some() {
             let revision = self.stores.spine.revision(self.root).await?;
             if revision > self.guard.memory.revision + REVISION_LAG {
@@ -227,6 +232,7 @@ impl<'a> KeyCopier<'a> {
     fn forget(&mut self) {
         self.known = KnownKeys::default();
         self.guard = Guard::new(Some(self.guard.memory.clone()), true);
+        self.exposure = Exposure::default();
         self.has_read = false;
         self.is_complete = false;
     }
@@ -295,14 +301,8 @@ impl<'a> KeyCopier<'a> {
 
     /// Records changes of one side, and reports the late writes among them.
     fn learn(&mut self, side: Side, changes: Changes) {
-        if side == Side::Old && self.has_read && !self.is_held_after_restore() {
-            for key in self.known.late_writes(&self.ownership, &changes) {
-                tracing::warn!(
-                    "late write: a client changed {} in the old registry, but Spine owns it",
-                    quoted(&key)
-                );
-                self.late_writes = (self.late_writes.0 + 1, key);
-            }
+        if side == Side::Old {
+            self.note_late_writes(&changes);
         }
         for (key, entry) in changes {
             if entry.is_none() && self.known.has(side, &key) && self.ownership.owner(&key) == Some(side) {
@@ -324,6 +324,7 @@ impl<'a> KeyCopier<'a> {
         let allowed = self.guard.admit(deletions, &self.known, &self.ownership, now);
         let present = self.find_present(&allowed).await?;
         self.plan_writes(present.clone(), &mut writes);
+        self.withhold_exposed(&mut writes.spine).await?;
         let copied = writes.old.len() + writes.spine.len();
         let changed = copied + allowed.len();
         for (side, key) in allowed.into_iter().filter(|(_, key)| !present.contains(key)) {
@@ -339,6 +340,8 @@ impl<'a> KeyCopier<'a> {
         // The count is durable before the deletions are sent, so no crash resets it.
         self.guard.review(self.expects_unproven(), now);
         self.save().await?;
+        let undos: Vec<_> = writes.old.extract_if(.., |(key, _)| self.late.may_have(key)).collect();
+        self.undo_late_writes(&undos).await?;
         for side in SIDES {
             self.write(side, &writes[side]).await?;
         }
@@ -358,7 +361,7 @@ impl<'a> KeyCopier<'a> {
                 self.guard.settle(&key);
             }
             match verdict {
-                Verdict::Equal => {}
+                Verdict::Equal => self.late.settle(&key),
                 Verdict::Held => {
                     if self.known.is_on_both_sides(&key) {
                         self.locked_with_copy.insert(key.clone());
@@ -374,6 +377,18 @@ impl<'a> KeyCopier<'a> {
             }
         }
         deletions
+    }
+
+    /// Takes the keys that a copy would publish out of the puts to Spine.
+    async fn withhold_exposed(&mut self, puts: &mut Vec<Write>) -> Result<()> {
+        if self.stores.is_public_allowed {
+            return Ok(());
+        }
+        let keys = puts.iter().map(|(key, _)| key.clone()).collect();
+        let exposed = self.exposure.find(self.stores.old, self.stores.spine, self.root, keys).await?;
+        puts.retain(|(key, _)| !exposed.contains(key));
+        self.unfit.extend(exposed.into_iter().map(|key| (key, exposure::OBJECTION)));
+        Ok(())
     }
 
     /// Finds the keys that clients have deleted in Spine while no mirror was watching.
@@ -449,32 +464,35 @@ impl<'a> KeyCopier<'a> {
     async fn write(&mut self, side: Side, writes: &[Write]) -> Result<()> {
         for batches in plan::batches(writes).chunks(REQUESTS_AT_ONCE) {
             try_join_all(batches.iter().map(|batch| self.store(side).write(batch))).await?;
-            let written = batches.concat();
-            let mut deleted = written.iter().filter(|(_, content)| content.is_none());
-            if let Some((first, _)) = deleted.next() {
-                let keys = counted(1 + deleted.count());
-                let side = pair::name(side);
-                tracing::info!("deleted {keys} in {side}, such as {}", quoted(first));
-            }
-            for (key, content) in written {
-                self.guard.settle(&key);
-                self.known.set(side, key, content.map(Entry::Plain));
-            }
+            self.record_written(side, batches.concat());
         }
         Ok(())
     }
 
+    fn record_written(&mut self, side: Side, written: Vec<Write>) {
+        let mut deleted = written.iter().filter(|(_, content)| content.is_none());
+        if let Some((first, _)) = deleted.next() {
+            let keys = counted(1 + deleted.count());
+            let side = pair::name(side);
+            tracing::info!("deleted {keys} in {side}, such as {}", quoted(first));
+        }
+        for (key, content) in written {
+            self.guard.settle(&key);
+            if content.is_none() {
+                self.exposure.forget(&key);
+            }
+            self.known.set(side, key, content.map(Entry::Plain));
+        }
+    }
+
     /// Problems that an operator should know.
     fn notes(&self) -> Vec<String> {
-        let (count, last) = &self.late_writes;
-        let late = (*count > 0)
-            .then(|| Note::LateWrites(&format!("{count}, the last one to {}", quoted(last))).to_string());
         let unfit = self.unfit.first_key_value().map(|(key, reason)| {
             format!("{} can't be copied, such as {}: {reason}", self.unfit.len(), quoted(key))
         });
         // `spine mirror end` gives all keys to Spine, and may have only these notes to decide by.
         let locked = self.known.lock_note(&self.ownership, self.locked_with_copy.iter(), Side::Spine);
-        [unfit, locked, self.slot.unstored_plan(), late].into_iter().flatten().collect()
+        [unfit, locked, self.slot.unstored_plan(), self.late.note()].into_iter().flatten().collect()
     }
 
     fn store(&self, side: Side) -> &'a dyn KeyStore {

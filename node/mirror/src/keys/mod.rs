@@ -2,6 +2,7 @@
 
 pub(crate) mod copier;
 pub(crate) mod export;
+pub(crate) mod exposure;
 mod guard;
 pub(crate) mod plan;
 
@@ -32,6 +33,9 @@ pub(crate) trait KeyStore: Send + Sync {
     /// Reads one key, with every acknowledged write. Fails if the credential may not read it.
     async fn get(&self, key: &Key) -> Result<Option<Entry>>;
 
+    /// True if a client without a credential may read a key, whether or not it exists.
+    async fn is_public(&self, key: &Key) -> Result<bool>;
+
     /// Follows a prefix from the position of a listing. The stream misses nothing, or fails.
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>>;
 
@@ -49,6 +53,12 @@ pub(crate) trait OldKeyStore: KeyStore {
     fn check_prefix(&self, prefix: &Key) -> Result<()> {
         check_prefix(prefix, |key| self.objection(key, &Content::default()))
     }
+
+    /// Leaves out those of the keys under a prefix that one request shows to be [public](KeyStore::is_public).
+    async fn without_public(&self, prefix: &Key, keys: Vec<Key>) -> Result<Vec<Key>>;
+
+    /// Writes a key if it is in the `expected` state, or with `None` is absent. Returns false if it isn't.
+    async fn write_if(&self, write: &Write, expected: Option<&Entry>) -> Result<bool>;
 
     /// Reads the marks of the cluster. It needs no right to keys.
     async fn identity(&self) -> Result<Identity>;

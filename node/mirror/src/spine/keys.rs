@@ -43,6 +43,18 @@ impl KeyStore for Spine {
         Ok(self.client.kv.get(key.clone()).await?.as_ref().map(entry))
     }
 
+    async fn is_public(&self, key: &Key) -> Result<bool> {
+        match self.client.anonymous().kv.get(key.clone()).await {
+            Ok(_) => Ok(true),
+            Err(spine_client::Error::Refused(refusal))
+                if matches!(&*refusal.code, "no_credential" | "no_rule" | "denied") =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
         // A right may be lost and come back between two checks of the inspector.
         let watch = self.client.watch.topics([Topic::prefix(prefix.clone())]).all_keys().after(position);

@@ -65,7 +65,7 @@ impl KeyCopier<'_> {
             Side::Old => "Spine refuses writes".to_owned(),
             Side::Spine if has_rule => format!("the old registry refuses writes that rest on {}", rule_name(prefix)),
             Side::Spine => format!(
-                "can't make the old registry refuse writes, so late ones are reported, and undone or held. To refuse them, {}",
+                "can't make the old registry refuse writes, so late ones are reported, and saved and undone, or held. To refuse them, {}",
                 self.stores.old.rule_advice(prefix)
             ),
         });

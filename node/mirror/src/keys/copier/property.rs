@@ -9,6 +9,7 @@
 //! - Until the first wrong answer or forced cutover, the last value that a client has written at a key's
 //!   owner is on one of the sides. A restore of Spine loses only what the old registry lacks, until an
 //!   operator confirms more.
+//! - Until then too, no late value was replaced before a file had it.
 //!
 //! In the end, right answers and confirmations make both sides equal.
 
@@ -44,6 +45,11 @@ enum Step {
         prefix: usize,
         count: usize,
         is_locked: bool,
+    },
+    /// Clients write new values in the old registry to keys that Spine owns.
+    RewriteLate {
+        prefix: usize,
+        count: usize,
     },
     Delete {
         prefix: usize,
@@ -115,6 +121,8 @@ struct World {
     fault: Fault,
     fail_after: Option<u8>,
     has_export: bool,
+    /// Late values in the old registry that no file has.
+    late: Keys,
     created: usize,
     /// Keys that no client has deleted and no confirmed plan names.
     protected: BTreeSet<Key>,
@@ -169,6 +177,22 @@ impl World {
             }
             self.newest.insert(key, value.clone());
         }
+    }
+
+    fn rewrite_late(&mut self, prefix: usize, count: usize) {
+        let entry = Entry::new(format!("late {}", self.now).into(), 0, false);
+        for key in self.first_keys(prefix, count) {
+            let is_copy = self.writable(&key) == Some(Side::Spine) && self.keys.spine.contains_key(&key);
+            if is_copy && matches!(self.keys.old.get(&key), Some(Entry::Plain(_))) {
+                self.set(Side::Old, &key, Some(entry.clone()));
+                self.newest.remove(&key);
+                self.late.insert(key, entry.clone());
+            }
+        }
+    }
+
+    fn note_saved(&mut self, keys: &Keys) {
+        self.late.retain(|key, entry| keys.get(key) != Some(entry));
     }
 
     /// Value of a key, also under a lock. The first value of each key is its name.
@@ -274,6 +298,10 @@ impl KeyStore for Registry<'_> {
         Ok(world.answer(self.0).remove(key))
     }
 
+    async fn is_public(&self, _: &Key) -> Result<bool> {
+        Ok(true)
+    }
+
     fn follow<'a>(&'a self, _: &'a Key, _: u64) -> BoxStream<'a, Result<Update>> {
         unreachable!("the test hands the updates over")
     }
@@ -288,6 +316,11 @@ impl KeyStore for Registry<'_> {
             let entry = content.clone().map(Entry::Plain);
             assert_eq!(world.record.ownership.owner(key), Some(self.0.other()));
             assert!(self.0 == Side::Spine || world.has_export, "{key:?} changes without an export");
+            let is_unsaved = world.late.get(key).is_some_and(|late| world.keys.old.get(key) == Some(late));
+            assert!(
+                self.0 == Side::Spine || !is_unsaved || world.may_lose_values,
+                "a late value of {key:?} is lost"
+            );
             let is_misled = world.fault == Fault::OtherCluster;
             assert!(!is_misled || !world.keeps_safeguards, "{key:?} is written for another cluster");
             let is_wanted = world.protected.contains(key) && world.keys[self.0.other()].contains_key(key);
@@ -310,6 +343,17 @@ impl KeyStore for Registry<'_> {
 
 #[async_trait]
 impl OldKeyStore for Registry<'_> {
+    async fn without_public(&self, _: &Key, keys: Vec<Key>) -> Result<Vec<Key>> {
+        Ok(keys)
+    }
+
+    async fn write_if(&self, write: &Write, expected: Option<&Entry>) -> Result<bool> {
+        if self.get(&write.0).await?.as_ref() != expected {
+            return Ok(false);
+        }
+        KeyStore::write(self, std::slice::from_ref(write)).await.map(|()| true)
+    }
+
     async fn identity(&self) -> Result<Identity> {
         let is_other = self.1.lock().fault == Fault::OtherCluster;
         Ok(Identity { id: [is_other.to_string()].into(), ..Identity::default() })
@@ -402,10 +446,18 @@ impl RecordStore for Registry<'_> {
 
 #[async_trait]
 impl Exports for Registry<'_> {
-    async fn write(&self, side: Side, _: &Key, _: &Keys) -> Result<PathBuf> {
+    async fn write(&self, side: Side, _: &Key, keys: &Keys) -> Result<PathBuf> {
         let mut world = self.1.lock();
         world.request()?;
         world.has_export |= side == Side::Old;
+        world.note_saved(keys);
+        Ok(PathBuf::new())
+    }
+
+    async fn append_late_writes(&self, keys: &Keys) -> Result<PathBuf> {
+        let mut world = self.1.lock();
+        world.request()?;
+        world.note_saved(keys);
         Ok(PathBuf::new())
     }
 }
@@ -433,8 +485,8 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
     let spine = &Registry(Side::Spine, shared);
     let (root, record) = (Key::new(), shared.lock().record.clone());
     let inspector = &Inspector::new(old, spine, &record, None);
-    let mut copier =
-        KeyCopier::new(&root, Stores { old, spine, inspector, exports: old }, &record, !is_first);
+    let stores = Stores { old, spine, inspector, exports: old, is_public_allowed: false };
+    let mut copier = KeyCopier::new(&root, stores, &record, !is_first);
     let mut is_following = false;
     for step in steps {
         let mut world = shared.lock();
@@ -445,6 +497,7 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
                 (0..count).for_each(|_| world.create(prefix, kind, is_late));
             }
             Step::Rewrite { prefix, count, is_locked } => world.rewrite(prefix, count, is_locked),
+            Step::RewriteLate { prefix, count } => world.rewrite_late(prefix, count),
             Step::Delete { prefix, count } => world.delete(prefix, count),
             Step::ReleaseLocks => world.release_locks(),
             Step::Backup if world.fault != Fault::Older => {
@@ -515,6 +568,7 @@ fn step() -> impl Strategy<Value = Step> {
         5 => (prefix(), count(), kind, rarely).prop_map(|(prefix, count, kind, is_late)| Step::Create { prefix, count, kind, is_late }),
         3 => (prefix(), count(), sometimes).prop_map(|(prefix, count, is_locked)| Step::Rewrite { prefix, count, is_locked }),
         2 => (prefix(), count()).prop_map(|(prefix, count)| Step::Delete { prefix, count }),
+        2 => (prefix(), count()).prop_map(|(prefix, count)| Step::RewriteLate { prefix, count }),
         5 => fault.prop_map(Step::Answer),
         1 => (0..8_u8).prop_map(Step::FailAfter),
         8 => Just(Step::Copy),
