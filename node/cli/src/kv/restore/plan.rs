@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use spine_client::proto::KeyValue;
-use spine_core::{Key, limits::VALUE_BYTES_MAX};
+use spine_core::{Key, KvRow, limits::VALUE_BYTES_MAX};
 
 /// Most operations in a transaction.
 const OPERATIONS_MAX: usize = 128;
@@ -51,7 +51,7 @@ impl Plan {
             {
                 continue;
             }
-            if before.iter().chain(&after).any(|row| row.lease.is_some() || row.lock.is_some()) {
+            if before.iter().chain(&after).any(is_held) {
                 plan.skipped.push((key, "it is or was locked or leased, and would have no holder"));
             } else if after.as_ref().is_some_and(|row| row.value.len() > VALUE_BYTES_MAX) {
                 plan.too_large += 1;
@@ -81,6 +81,11 @@ impl Plan {
             Some(first)
         })
     }
+}
+
+/// True if a key ends or is released without a write: with its lease, its session or its lock delay.
+fn is_held(row: &KeyValue) -> bool {
+    row.lease.is_some() || row.lock.is_some() || row.flags == KvRow::DELAYED_PLACE_FLAGS
 }
 
 impl Change {
@@ -135,6 +140,13 @@ mod tests {
             (vec!["+ b".into(), "~ c".into()], 1, 1)
         );
         assert_eq!(changes(&Plan::new(b"", wanted(), present(), true)), ["+ b", "~ c", "- a"]);
+    }
+
+    #[test]
+    fn a_place_in_its_lock_delay_is_neither_restored_nor_deleted() {
+        let place = |key| KeyValue { flags: KvRow::DELAYED_PLACE_FLAGS, ..row(key, "") };
+        let plan = Plan::new(b"", vec![place("job/1")], vec![place("job/2")], true);
+        assert_eq!((plan.changes.len(), plan.skipped.len()), (0, 2));
     }
 
     #[test]
