@@ -2,9 +2,12 @@
 
 use std::{
     fs,
-    net::SocketAddr,
+    io::{self, Read, Write},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
+    sync::{Arc, Mutex},
+    thread,
     time::Duration,
 };
 
@@ -79,6 +82,74 @@ impl Drop for Moto {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// Slow link to a server, which records the requests.
+struct Link {
+    url: String,
+    sent: Arc<Mutex<Vec<u8>>>,
+}
+
+impl Link {
+    /// Carries 20 kB a second in each direction.
+    fn to(server: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let link = Self { url: format!("http://{}", listener.local_addr()?), sent: Arc::default() };
+        let sent = link.sent.clone();
+        let carry = |mut from: TcpStream, mut to: TcpStream, record: Arc<Mutex<Vec<u8>>>| {
+            thread::spawn(move || {
+                let mut buffer = [0; 2_000];
+                while let Ok(length @ 1..) = from.read(&mut buffer) {
+                    record.lock().expect("no thread panics").extend(&buffer[..length]);
+                    to.write_all(&buffer[..length])?;
+                    thread::sleep(Duration::from_millis(100));
+                }
+                to.shutdown(Shutdown::Write)
+            })
+        };
+        thread::spawn(move || -> io::Result<()> {
+            loop {
+                let (near, far) = (listener.accept()?.0, TcpStream::connect(server)?);
+                carry(near.try_clone()?, far.try_clone()?, sent.clone());
+                carry(far, near, Arc::default());
+            }
+        });
+        Ok(link)
+    }
+
+    fn has_carried(&self, text: &str) -> bool {
+        String::from_utf8_lossy(&self.sent.lock().expect("no thread panics")).contains(text)
+    }
+}
+
+#[test]
+fn a_backup_outlasts_the_timeout_has_a_checksum_and_needs_no_bulk_deletion() {
+    let (moto, data) = (Moto::with_bucket(), tempfile::tempdir().unwrap());
+    let directory = data.path().join("data").display().to_string();
+    let first = moto.server(&[], &["--data-dir", &directory]);
+    await_backup(&first);
+    first.put("/v1/kv/large", &"v".repeat(100_000));
+    drop(first);
+    let name = moto.keys().remove(0);
+    let cluster = name.split('.').next().unwrap();
+    moto.put(&format!("backups/{cluster}.{:020}.2001-01-01T00-00-00Z.snapshot", 1), "old");
+    http::builder().build().unwrap().delete(moto.url(&format!("backups/{name}"))).send().unwrap();
+
+    let link = Link::to(moto.address).unwrap();
+    let environment = [("AWS_ENDPOINT_URL", link.url.clone()), ("AWS_TIMEOUT", "3s".to_owned())];
+    let spine = moto.server(&environment, &["--data-dir", &directory, "--backup-keep", "1"]);
+    await_backup(&spine);
+    assert!(!spine.output().contains("the backup failed"), "{}", spine.output());
+    assert!(moto.keys().len() == 1 && !moto.keys()[0].contains("2001-01-01"), "{:?}", moto.keys());
+    assert!(link.has_carried("x-amz-checksum-sha256: ") && !link.has_carried("?delete"));
+}
+
+#[test]
+fn a_failed_connection_is_logged_with_its_cause() {
+    let closed = [("AWS_ENDPOINT_URL", format!("http://{}", free_address()))];
+    let spine = Moto::with_bucket().server(&closed, &[]);
+    let is_cause = |line: &str| line.contains("the backup failed") && line.contains("Connection refused");
+    wait::until_true("the cause is logged", 3 * PATIENCE, || spine.output().lines().any(is_cause));
 }
 
 #[test]

@@ -4,16 +4,19 @@ mod connections;
 
 use std::{
     env,
+    error::Error,
     ffi::OsStr,
     io::{self, Read, Write},
+    iter,
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream::BoxStream};
 use object_store::{
-    ObjectMeta, ObjectStore, ObjectStoreExt,
-    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
+    ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     buffered::BufWriter,
     path::Path,
 };
@@ -24,6 +27,9 @@ use super::BackupStore;
 
 /// Parts of an upload that are sent at the same time. Each has 10 MiB.
 const PARTS_MAX: usize = 2;
+/// Time from the start of a request in which it is repeated or resumed, ten times at most. A transfer over a slow
+/// link takes that long.
+const RETRY_WITHIN: Duration = Duration::from_hours(1);
 
 /// Variables with which AWS's tools find their settings in files. No such file is read here.
 const FILE_VARIABLES: [&str; 3] = ["AWS_PROFILE", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"];
@@ -39,20 +45,42 @@ impl Bucket {
     /// Opens a bucket. Credentials, region and endpoint come from the usual environment variables, such as
     /// `AWS_ACCESS_KEY_ID`.
     pub(super) fn open(bucket: &str, prefix: &str, runtime: Arc<Runtime>) -> io::Result<Self> {
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(Connector);
+        let mut builder = AmazonS3Builder::from_env()
+            .with_bucket_name(bucket)
+            .with_http_connector(Connector)
+            .with_retry(RetryConfig { retry_timeout: RETRY_WITHIN, ..RetryConfig::default() })
+            // Some services, such as Google's, have no `DeleteObjects`.
+            .with_disable_bulk_delete(true);
+        // A bucket with Object Lock refuses an upload without a checksum.
+        if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         if endpoint(&builder).is_some_and(|url| url.to_ascii_lowercase().starts_with("http://")) {
             if env::var_os("AWS_ALLOW_HTTP").is_some_and(|value| !is_true(&value)) {
                 return Err(io::Error::other("the endpoint of S3 has no TLS, and AWS_ALLOW_HTTP isn't true"));
             }
             builder = builder.with_allow_http(true);
         }
-        let store = builder.build()?;
+        let store = builder.build().map_err(with_causes)?;
         Ok(Self { store: Arc::new(store), prefix: Path::parse(prefix).map_err(io::Error::other)?, runtime })
     }
 
     fn path(&self, name: &str) -> Path {
         self.prefix.clone().join(name)
     }
+}
+
+/// Adds the causes to an error's text. A failed request itself says only "error sending request".
+fn with_causes(error: impl Into<io::Error>) -> io::Error {
+    let error = error.into();
+    let mut text = error.to_string();
+    let causes = iter::successors(error.source(), |cause| (*cause).source()).map(ToString::to_string);
+    for cause in causes.chain(spine_net::explain_tls(&error).map(str::to_owned)) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    io::Error::new(error.kind(), text)
 }
 
 /// True for the values that the crate `object_store` reads as true.
@@ -83,7 +111,8 @@ pub(super) fn warn_of_ignored_settings() {
 impl BackupStore for Bucket {
     fn files(&self) -> io::Result<Vec<String>> {
         let name = |object: ObjectMeta| object.location.filename().unwrap_or_default().to_owned();
-        let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(&self.prefix)))?;
+        let listed =
+            self.runtime.block_on(self.store.list_with_delimiter(Some(&self.prefix))).map_err(with_causes)?;
         Ok(listed.objects.into_iter().map(name).collect())
     }
 
@@ -93,7 +122,7 @@ impl BackupStore for Bucket {
         let filled = fill(&mut upload);
         self.runtime.block_on(async {
             match filled {
-                Ok(()) => upload.out.shutdown().await,
+                Ok(()) => upload.out.shutdown().await.map_err(with_causes),
                 Err(error) => {
                     // Parts that were sent stay invisible. If the abort fails too, they remain in the bucket
                     // and cost money.
@@ -105,12 +134,12 @@ impl BackupStore for Bucket {
     }
 
     fn read(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
-        let found = self.runtime.block_on(self.store.get(&self.path(name)))?;
+        let found = self.runtime.block_on(self.store.get(&self.path(name))).map_err(with_causes)?;
         Ok(Box::new(Download { bytes: Bytes::new(), rest: found.into_stream(), runtime: &self.runtime }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        Ok(self.runtime.block_on(self.store.delete(&self.path(name)))?)
+        self.runtime.block_on(self.store.delete(&self.path(name))).map_err(with_causes)
     }
 }
 
@@ -122,7 +151,7 @@ struct Upload<'a> {
 
 impl Write for Upload<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.runtime.block_on(self.out.write(bytes))
+        self.runtime.block_on(self.out.write(bytes)).map_err(with_causes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -141,7 +170,7 @@ impl Read for Download<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.bytes.is_empty() {
             match self.runtime.block_on(self.rest.next()) {
-                Some(more) => self.bytes = more?,
+                Some(more) => self.bytes = more.map_err(with_causes)?,
                 None => return Ok(0),
             }
         }
