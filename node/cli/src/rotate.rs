@@ -225,7 +225,7 @@ async fn wait_for_backup(
         let leader =
             client.members.list().await?.into_iter().find(|member| member.leader).ok_or(Error::NoLeader)?;
         let diagnosis = connection.member(client, &leader.name, &leader.grpc_address).diagnose().await?;
-        Ok::<_, Error>(diagnosis.upkeep.and_then(|upkeep| upkeep.backups))
+        Ok::<_, Error>(diagnosis.upkeep.and_then(|upkeep| upkeep.backups.or(upkeep.local_backups)))
     };
     let end = Instant::now() + PATIENCE;
     let problem = loop {

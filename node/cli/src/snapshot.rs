@@ -494,6 +494,13 @@ pub(crate) fn read_backup(path: &Path, streams: &Streams<'_>) -> Result<Box<Load
 }
 
 fn open(path: &Path, streams: &Streams<'_>) -> Result<Opened, Failure> {
+    // The image has no `ls`. And the newest backup may be from after the mistake, so none is chosen here.
+    let backups = backups_in(path);
+    if !backups.is_empty() {
+        let text =
+            format!("{} is a directory; name one of its backups:\n{}", path.display(), backups.join("\n"));
+        return Err(Failure::Usage(text));
+    }
     let open = || {
         let file = File::open(path)?;
         let length = file.metadata()?.len();
@@ -507,6 +514,15 @@ fn open(path: &Path, streams: &Streams<'_>) -> Result<Opened, Failure> {
         Err(SnapshotReadError::File(FileError::Io(error))) => Err(io_failure("read", path, &error)),
         Err(other) => Err(Failure::Other(format!("{}: {other}", path.display()))),
     }
+}
+
+/// Sorted paths of the backups in a directory. Empty for anything else.
+fn backups_in(directory: &Path) -> Vec<String> {
+    let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let backups = paths.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
+    let mut backups: Vec<_> = backups.map(|path| path.display().to_string()).collect();
+    backups.sort();
+    backups
 }
 
 fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {

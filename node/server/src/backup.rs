@@ -14,13 +14,14 @@
 //! A file of etcd has [its own reader](etcd_file). Its state is resumed likewise, unless the operator knows
 //! that etcd accepted nothing after the save.
 //!
-//! The leader can write such files on a [`schedule`].
+//! Servers write such files on a [`schedule`].
 
 pub mod draft;
 mod names;
 pub(crate) mod schedule;
 mod series;
 mod source;
+mod space;
 mod store;
 
 use std::{
@@ -44,6 +45,8 @@ use spine_replica::{
     world::World,
 };
 use spine_storage::{checkpoint::CheckpointError, files::Open};
+
+use crate::config::LOCAL_BACKUPS;
 
 /// Earlier name of [`LoadedSnapshot`].
 #[deprecated(since = "0.4.0", note = "renamed to `LoadedSnapshot`")]
@@ -90,8 +93,9 @@ impl RestoreError {
     }
 }
 
-/// Names that may exist in an empty data directory: what file systems create themselves, and the lock file.
-const ALWAYS_ALLOWED: [&str; 2] = ["lost+found", "lock"];
+/// Names that may exist in an empty data directory: what file systems create themselves, the lock file, and the
+/// backups, one of which may be the source of the restore.
+const ALWAYS_ALLOWED: [&str; 3] = ["lost+found", "lock", LOCAL_BACKUPS];
 /// Subdirectory of the checkpoints.
 const CHECKPOINT: &str = "checkpoint";
 /// Subdirectories that a restore writes.

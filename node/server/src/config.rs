@@ -44,6 +44,7 @@ use spine_replica::{
 use spine_storage::log::{LogEngine, LogHooks, LogOptions};
 
 use self::addresses::{advertised, endpoint};
+pub(crate) use self::backups::LOCAL_BACKUPS;
 pub use self::{
     addresses::Endpoint,
     backups::{BackupTo, Backups},
@@ -165,7 +166,7 @@ pub struct Config {
     pub memory_limit: Option<MemoryLimit>,
     /// Limits of the state that hold whatever the memory is.
     pub given_limits: GivenLimits,
-    /// Backups that this server writes while it leads. `None`: no backups.
+    /// Scheduled backups. `None`: no backups.
     pub backups: Option<Backups>,
     /// Requests that need a credential, and the first credential.
     pub governance: GovernanceConfig,
@@ -325,8 +326,8 @@ impl Config {
         let name = name(&options)?;
         let founders = founders(&name, options.initial_cluster.as_deref())?;
         let join = options.join.clone().unwrap_or_default();
-        let backups = Backups::resolve(&options)?;
         let governance = GovernanceConfig::resolve(mode, &options)?;
+        let backups = Backups::resolve(&options, identity.is_some())?;
         let replace = replace(&name, &join, options.replace.as_deref())?;
         let datacenter = datacenter(&options)?;
         let peer_tls = tls::peers(&options, &datacenter)?;

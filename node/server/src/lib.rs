@@ -13,7 +13,7 @@
 //! | `setup/`, `identity/` | `spine init`, `join` and `restore` write an identity, and `spine move` changes its address. `keeper.rs` renews its certificate, `rotation.rs` replaces the cluster's keys, `discovery.rs` finds the founders, `enrollment.rs` answers newcomers (decision 0021) |
 //! | `control.rs` | the server process as clients control it |
 //! | `definitions/` | files that define services: `strict.rs` and `release_0_4.rs` read one, `merge.rs` chooses its reading or its last good form, and `registrar.rs` makes commands of a server's |
-//! | `backup.rs`, `backup/` | snapshot files: written, read, restored, and written regularly by the leader. Invariant: a backup is removed only if its content was seen to be wrong, or after a newer one was read back |
+//! | `backup.rs`, `backup/` | snapshot files: written, read, restored, and written on a schedule. Invariant: a backup is removed only if its content was seen to be wrong, after a newer one was read back, or to free the disk of the data. The newest always stays |
 //! | `telemetry.rs`, `telemetry/` | log, metrics and traces |
 
 pub mod backup;

@@ -110,6 +110,32 @@ fn a_rotation_needs_all_servers_and_shuts_out_a_removed_one() {
 }
 
 #[test]
+fn each_server_without_a_destination_keeps_backups_that_undo_a_mistake() {
+    namespace::sealed(
+        "restoring::each_server_without_a_destination_keeps_backups_that_undo_a_mistake",
+        || {
+            let mut site = Site::with_servers("writes", "");
+            site.must(LAPTOP, "spine kv put app/color blue");
+            // Otherwise the next backup is an hour away.
+            site.says(0, LAPTOP, "spine rotate", "a backup with the new keys is written");
+            site.must(LAPTOP, "spine kv delete --prefix app/");
+            site.until_printed(LAPTOP, "spine doctor; true", "none is off the servers' machines");
+            for server in SERVERS {
+                let folder = site.identity_file(server, "ca.pem").parent().unwrap().with_file_name("backups");
+                let restore = format!("spine kv restore app/ --from {}", folder.display());
+                site.says(2, server, &restore, "name one of its backups");
+                let newest = format!(
+                    "spine kv restore app/ --yes --from $(ls {}/*.snapshot | tail -1)",
+                    folder.display()
+                );
+                site.until_printed(server, &newest, "1 created");
+                site.must(LAPTOP, "spine kv delete app/color");
+            }
+        },
+    );
+}
+
+#[test]
 fn nobody_follows_a_copy_that_is_restored_beside_the_original() {
     namespace::sealed("restoring::nobody_follows_a_copy_that_is_restored_beside_the_original", || {
         let mut site = Site::new();

@@ -48,7 +48,7 @@ struct Source {
     /// Time to return to, such as 2026-12-24T08:00:00Z, or 20m for that long ago
     #[arg(long, value_parser = moment, value_name = "TIME")]
     at: Option<WallTime>,
-    /// Backup to take the keys from
+    /// Backup to take the keys from, such as a file in the folder `backups` of a server's data directory
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
 }
@@ -246,7 +246,7 @@ fn keys_in_backup(file: &Path, prefix: &str, streams: &Streams<'_>) -> Result<Ve
         value: row.value.clone(),
         flags: row.flags,
         // The plan asks only whether there is one.
-        lease: (row.is_held() || row.is_delayed_place()).then(Default::default),
+        lease: row.is_held().then(Default::default),
         ..v1::KeyValue::default()
     };
     Ok(rows.map(encode).collect())

@@ -24,8 +24,10 @@ const EMBEDDED: &str = "unknown, because this registry is embedded in another pr
 pub struct Upkeep {
     /// Ports with TLS, each with its certificate.
     pub certificates: Vec<(&'static str, Certificate)>,
-    /// Scheduled backups. `None` if there are none.
+    /// Backups that the leader writes to a destination. `None` if this server has no destination.
     pub backups: Option<Backups>,
+    /// Backups that this server writes into its data directory instead.
+    pub local_backups: Option<Backups>,
     /// True for `spine dev`, whose data nobody would miss.
     pub is_for_development: bool,
 }
@@ -54,7 +56,7 @@ impl Certificate {
     }
 }
 
-/// Scheduled backups. Only the leader writes them.
+/// Scheduled backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backups {
     /// Interval between two backups.
@@ -66,7 +68,7 @@ pub struct Backups {
 }
 
 impl Backups {
-    /// Status of the leader's backups, and the reason. The status is `None` if it is unknown.
+    /// Status of the backups at the server that writes them, and the reason. The status is `None` if it is unknown.
     pub fn assess(self) -> (Option<Status>, String) {
         let Self { every, age, is_failing } = self;
         let newest =
@@ -134,6 +136,11 @@ pub(super) fn backups(upkeep: Option<&Upkeep>, server: &NodeStatus) -> Finding {
     let Some(upkeep) = upkeep else {
         return Finding::new(BACKUPS, None, EMBEDDED);
     };
+    if let Some(local) = upkeep.local_backups {
+        let failure = if local.is_failing { "; the last one here failed" } else { "" };
+        let text = format!("none is off the servers' machines (--backup-to){failure}");
+        return Finding::new(BACKUPS, Status::Warning, text);
+    }
     let leader = server.leader.as_ref().map(|name| format!(", {name},")).unwrap_or_default();
     let (status, text) = match (upkeep.backups, server.role == Role::Leader) {
         (Some(backups), true) => backups.assess(),

@@ -1,6 +1,7 @@
 //! Names of backups, and the choice of those to remove.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     str::FromStr,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -23,6 +24,11 @@ impl BackupName {
     /// Name for a backup that begins at the wall time `wall`.
     pub(super) fn new(cluster: &str, index: u64, wall: Duration) -> Self {
         Self { cluster: cluster.to_owned(), index, at: UNIX_EPOCH + Duration::from_secs(wall.as_secs()) }
+    }
+
+    /// Number of its day since 1970.
+    fn day(&self) -> u64 {
+        self.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / (24 * 60 * 60)
     }
 }
 
@@ -73,13 +79,37 @@ pub(super) fn unfinished<'a>(files: impl IntoIterator<Item = &'a str>, cluster: 
     files.into_iter().filter(is_unfinished).collect()
 }
 
-/// Selects the backups to remove, so that `keep` remain. `verified` has just been read back and always
-/// remains, like every newer one.
-pub(super) fn to_remove(names: &[BackupName], verified: &BackupName, keep: usize) -> Vec<BackupName> {
+/// Numbers of backups to keep.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Retention {
+    /// Number of the newest ones.
+    pub(super) newest: usize,
+    /// Number of days whose first backup stays too. Only days with a backup count, by UTC.
+    pub(super) days: usize,
+}
+
+/// Selects the backups to remove from sorted `names`. `verified` has just been read back and always remains,
+/// like every newer one.
+pub(super) fn to_remove(names: &[BackupName], verified: &BackupName, keep: Retention) -> Vec<BackupName> {
+    let mut first_of_day = BTreeMap::new();
+    for name in names.iter().chain([verified]) {
+        first_of_day.entry(name.day()).or_insert(name);
+    }
+    let daily: Vec<_> = first_of_day.into_values().rev().take(keep.days).collect();
     let older = names.iter().filter(|name| *name < verified);
     let mut older: Vec<BackupName> = older.cloned().collect();
-    older.truncate((older.len() + 1).saturating_sub(keep));
+    older.truncate((older.len() + 1).saturating_sub(keep.newest));
+    older.retain(|name| !daily.contains(&name));
     older
+}
+
+/// Selects the backups of all clusters that may give way to the data, the oldest first. That is all but the newest.
+pub(super) fn expendable<'a>(files: impl IntoIterator<Item = &'a str>) -> Vec<BackupName> {
+    let mut names: Vec<BackupName> = files.into_iter().filter_map(|file| file.parse().ok()).collect();
+    // A restored cluster continues above the numbers of the former one, and a clock may have been wrong.
+    names.sort_by_key(|name| (name.index, name.at));
+    names.pop();
+    names
 }
 
 #[cfg(test)]
@@ -111,10 +141,31 @@ mod tests {
     #[test]
     fn the_oldest_are_removed_but_never_the_verified_one() {
         let names: Vec<BackupName> = (1..=5).map(name).collect();
+        let to_remove =
+            |names, verified: &_, newest| to_remove(names, verified, Retention { newest, days: 0 });
         assert_eq!(to_remove(&names, &name(5), 3), [name(1), name(2)]);
         assert_eq!(to_remove(&names, &name(5), 1).len(), 4);
         // Another leader has written a newer backup in the meantime.
         assert_eq!(to_remove(&names, &name(4), 1), [name(1), name(2), name(3)]);
         assert_eq!(to_remove(&names[..1], &name(1), 48), []);
+    }
+
+    #[test]
+    fn the_first_backups_of_the_last_days_stay() {
+        let mut kept = Vec::new();
+        for hour in 5..=200 {
+            let new = BackupName::new("a1", hour, Duration::from_hours(hour));
+            let removed = to_remove(&kept, &new, Retention { newest: 2, days: 3 });
+            kept.retain(|name| !removed.contains(name));
+            kept.push(new);
+        }
+        assert_eq!(kept.iter().map(|name| name.index).collect::<Vec<_>>(), [144, 168, 192, 199, 200]);
+    }
+
+    #[test]
+    fn all_but_the_newest_backup_give_way_to_the_data() {
+        let former = BackupName::new("z9", 1, Duration::from_secs(1));
+        let files = [name(10).to_string(), name(9).to_string(), "notes.txt".into(), former.to_string()];
+        assert_eq!(expendable(files.iter().map(String::as_str)), [former, name(9)]);
     }
 }

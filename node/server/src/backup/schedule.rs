@@ -1,7 +1,8 @@
-//! Scheduled backups: the leader writes one at a fixed interval, such as every hour, and keeps the newest.
+//! Scheduled backups: one is written at a fixed interval, such as every hour, and the newest are kept.
 //!
-//! Every server may have this option, but only the leader writes backups. A new leader continues from the
-//! newest backup that it finds, so all servers should use the same destination.
+//! Only the leader writes to a given destination. A new leader continues from the newest backup that it finds, so
+//! all servers should use the same one. Without a destination, each server writes *local* backups of its own state
+//! into its data directory.
 
 use std::{
     io,
@@ -21,19 +22,22 @@ use tokio::{
 
 use super::{
     file::{Head, Writer},
-    names::BackupName,
+    names::{BackupName, Retention},
     series::{Plan, Series, Written},
     source::ChunkSource,
+    space::Reserve,
     store::{self, BackupStore},
 };
 use crate::{config::Backups, telemetry::metrics::Metrics};
 
-/// Interval between two checks whether this server leads and a backup is due.
+/// Interval between two checks whether a backup is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a failed backup.
 const RETRY_DELAY: Duration = Duration::from_mins(1);
+/// Days of which a local backup is kept. A mistake on a Friday can then be undone on the Monday.
+const LOCAL_DAYS: usize = 4;
 
-/// Writes the backups of a server while it leads.
+/// Writes the backups of a server.
 pub(crate) struct Schedule {
     pub(crate) backups: Backups,
     pub(crate) data_dir: PathBuf,
@@ -60,12 +64,14 @@ impl Schedule {
     }
 
     fn run(self, runtime: &Arc<Runtime>, mut stop: watch::Receiver<bool>) {
-        store::warn_of_settings(&self.backups.to, &self.data_dir);
+        if !self.backups.is_local {
+            store::warn_of_settings(&self.backups.to, &self.data_dir);
+        }
         let mut series = Series::default();
         loop {
             let node = self.registry.status();
             let mut rest = CHECK_INTERVAL;
-            if !node.ready || node.role != Role::Leader {
+            if !node.ready || !(self.backups.is_local || node.role == Role::Leader) {
                 series = Series::default();
                 self.metrics.backup_settled();
             } else if let Err(error) = self.back_up_if_due(&node, &mut series, runtime) {
@@ -94,7 +100,13 @@ impl Schedule {
         // The keys of an earlier backup are known to the servers that the rotation has shut out.
         let rotated = self.registry.hub().newest().identities().rotated();
         let is_old = |name: &BackupName| self.age(name) >= self.backups.every || name.index < rotated.0;
-        let plan = Plan { cluster: &node.cluster_id, keep: self.backups.keep, is_old: &is_old };
+        let days = if self.backups.is_local { LOCAL_DAYS } else { 0 };
+        let keep = Retention { newest: self.backups.keep, days };
+        let plan = Plan { cluster: &node.cluster_id, keep, is_old: &is_old };
+        // The data may have grown since the last backup.
+        if self.backups.is_local && self.reserve().is_short_of(0) {
+            self.reserve().make_room(&*store::open(&self.backups.to, runtime)?, 0)?;
+        }
         if !series.has_work(&plan) {
             return Ok(());
         }
@@ -102,7 +114,20 @@ impl Schedule {
         series.advance(&*store, &plan, || self.write(node, &*store))
     }
 
+    fn reserve(&self) -> Reserve<'_> {
+        Reserve::new(&self.data_dir, self.registry.hub().newest().bytes())
+    }
+
     fn write(&self, node: &NodeStatus, store: &dyn BackupStore) -> io::Result<Written> {
+        let reserve = store::is_on_disk_of(&self.backups.to, &self.data_dir).then(|| self.reserve());
+        if let Some(reserve) = reserve {
+            let estimate = self.registry.hub().newest().bytes();
+            // At a given destination, the operator has chosen how many stay.
+            if self.backups.is_local {
+                reserve.make_room(store, estimate)?;
+            }
+            reserve.check(estimate)?;
+        }
         let state = self.registry.hub().newest();
         let name =
             BackupName::new(&node.cluster_id, state.index().0, Duration::from_millis(self.clock.wall().0));
@@ -116,7 +141,11 @@ impl Schedule {
         let mut written = None;
         store.write(&name.to_string(), &mut |out| {
             let mut writer = Writer::new(out, &head)?;
-            source.take().expect("a file is filled once").write_all(|chunk| writer.chunk(chunk))?;
+            source.take().expect("a file is filled once").write_all(|chunk| {
+                // The file may exceed the estimate, and others use the disk too.
+                reserve.map_or(Ok(()), |reserve| reserve.check(chunk.len() as u64))?;
+                writer.chunk(chunk)
+            })?;
             written = Some(writer.finish()?.0);
             Ok(())
         })?;

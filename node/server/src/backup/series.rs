@@ -7,11 +7,11 @@ use std::io;
 
 use super::{
     file::{FileError, Next, Reader, Totals},
-    names::{BackupName, of_cluster, to_remove, unfinished},
+    names::{BackupName, Retention, of_cluster, to_remove, unfinished},
     store::BackupStore,
 };
 
-/// Knowledge of a leader about the backups of its cluster.
+/// Knowledge of a server about the backups of its cluster.
 #[derive(Default)]
 pub(super) struct Series {
     /// Newest backup that counts. `None` until the backups were listed.
@@ -30,8 +30,7 @@ pub(super) struct Written {
 pub(super) struct Plan<'a> {
     /// Id of the cluster.
     pub(super) cluster: &'a str,
-    /// Number of backups to keep.
-    pub(super) keep: usize,
+    pub(super) keep: Retention,
     /// True for a backup after which the next one is due.
     pub(super) is_old: &'a dyn Fn(&BackupName) -> bool,
 }
@@ -185,7 +184,8 @@ mod tests {
     /// One attempt at the minute `now`, which is also the index. A backup is due every hour; one is kept.
     fn attempt(series: &mut Series, store: &Memory, now: u64, reads: Reads) -> Result<(), String> {
         store.reads.set(reads);
-        let plan = Plan { cluster: "a1", keep: 1, is_old: &|name| now - name.index >= 60 };
+        let keep = Retention { newest: 1, days: 0 };
+        let plan = Plan { cluster: "a1", keep, is_old: &|name| now - name.index >= 60 };
         let write = || {
             let name = BackupName::new("a1", now, Duration::from_mins(now));
             let (totals, file) = Writer::new(Vec::new(), &Head::default())?.finish()?;

@@ -30,6 +30,11 @@ pub(super) trait BackupStore {
     fn remove(&self, name: &str) -> io::Result<()>;
 }
 
+/// True if the backups take space from the data.
+pub(super) fn is_on_disk_of(to: &BackupTo, data_dir: &Path) -> bool {
+    matches!(to, BackupTo::Directory(path) if directory::is_on_file_system_of(path, data_dir))
+}
+
 /// Logs what is probably not as the operator means it.
 pub(super) fn warn_of_settings(to: &BackupTo, data_dir: &Path) {
     match to {

@@ -1,4 +1,4 @@
-//! Options of the backups that a server writes while it leads.
+//! Options of the scheduled backups.
 
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
@@ -11,8 +11,12 @@ const INTERVAL_MIN: Duration = Duration::from_mins(1);
 const INTERVAL_DEFAULT: Duration = Duration::from_hours(1);
 /// Two days of hourly backups.
 const KEEP_DEFAULT: usize = 48;
+/// The same in the data directory, where space is scarcer.
+const LOCAL_KEEP_DEFAULT: usize = 6;
+/// Folder of the data directory for the backups of a server without a destination.
+pub(crate) const LOCAL_BACKUPS: &str = "backups";
 
-/// Backups that a server writes while it leads.
+/// Scheduled backups of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backups {
     /// Destination.
@@ -21,6 +25,9 @@ pub struct Backups {
     pub every: Duration,
     /// Number of backups to keep.
     pub keep: usize,
+    /// True if no destination was given. Each server then writes into its own data directory. Otherwise only the
+    /// leader writes.
+    pub is_local: bool,
 }
 
 /// Destination of backups.
@@ -76,26 +83,29 @@ impl TryFrom<String> for BackupTo {
 }
 
 impl Backups {
-    pub(super) fn resolve(options: &Options) -> Result<Option<Self>, ConfigError> {
-        let Some(to) = &options.backup_to else {
-            let every = options.backup_every.map(|_| "--backup-every");
-            let given = every.or(options.backup_keep.map(|_| "--backup-keep"));
-            return given.map_or(Ok(None), |option| {
-                Err(invalid(option, "--backup-to must say where backups are written to"))
-            });
+    /// A server with an identity has backups by default.
+    pub(super) fn resolve(options: &Options, has_identity: bool) -> Result<Option<Self>, ConfigError> {
+        let to = match (&options.backup_to, options.data_dir.as_ref().filter(|_| has_identity)) {
+            (Some(BackupTo::Directory(path)), _) => BackupTo::Directory(at_home(path)),
+            (Some(bucket @ BackupTo::Bucket { .. }), _) => bucket.clone(),
+            (None, Some(data_dir)) => BackupTo::Directory(data_dir.join(LOCAL_BACKUPS)),
+            (None, None) => {
+                let every = options.backup_every.map(|_| "--backup-every");
+                let given = every.or(options.backup_keep.filter(|keep| *keep > 0).map(|_| "--backup-keep"));
+                return given.map_or(Ok(None), |option| {
+                    Err(invalid(option, "--backup-to must say where backups are written to"))
+                });
+            }
         };
         let every = options.backup_every.map_or(INTERVAL_DEFAULT, |Span(every)| every);
         if every < INTERVAL_MIN {
             return Err(invalid("--backup-every", format!("{every:?} is too short; the least is 1m")));
         }
-        let keep = options.backup_keep.unwrap_or(KEEP_DEFAULT);
-        if keep == 0 {
-            return Err(invalid("--backup-keep", "at least one is kept"));
+        let is_local = options.backup_to.is_none();
+        match options.backup_keep.unwrap_or(if is_local { LOCAL_KEEP_DEFAULT } else { KEEP_DEFAULT }) {
+            0 if is_local => Ok(None),
+            0 => Err(invalid("--backup-keep", "at least one is kept")),
+            keep => Ok(Some(Self { to, every, keep, is_local })),
         }
-        let to = match to {
-            BackupTo::Directory(path) => BackupTo::Directory(at_home(path)),
-            bucket @ BackupTo::Bucket { .. } => bucket.clone(),
-        };
-        Ok(Some(Self { to, every, keep }))
     }
 }

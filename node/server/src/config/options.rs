@@ -500,7 +500,7 @@ options! {
 
     /// Destination of the backups that this server writes while it leads: a directory that all servers share,
     /// or an S3 bucket. The usual AWS environment variables give its credentials, region and endpoint
-    /// [default: none]
+    /// [default: each server with an identity writes into its data directory]
     #[arg(long, env = "SPINE_BACKUP_TO", value_name = "DIR|s3://BUCKET/PREFIX", help_heading = BACKUPS)]
     pub backup_to: Option<BackupTo>,
 
@@ -508,7 +508,8 @@ options! {
     #[arg(long, env = "SPINE_BACKUP_EVERY", value_name = "DURATION", help_heading = BACKUPS)]
     pub backup_every: Option<Span>,
 
-    /// Number of this cluster's backups to keep at the destination. Older ones are removed [default: 48]
+    /// Number of this cluster's newest backups to keep. Without --backup-to, 0 turns backups off [default: 48, or 6 in
+    /// the data directory]
     #[arg(long, env = "SPINE_BACKUP_KEEP", value_name = "NUMBER", help_heading = BACKUPS)]
     pub backup_keep: Option<usize>,
 

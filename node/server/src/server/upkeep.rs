@@ -14,6 +14,7 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct UpkeepSchedule {
     backup_interval: Option<Duration>,
+    are_backups_local: bool,
     /// Ports that use the certificate of the server's identity, which it renews itself.
     renewed_ports: Vec<&'static str>,
     /// Time from the renewal of that certificate to its expiry.
@@ -35,6 +36,7 @@ impl UpkeepSchedule {
         Self {
             is_for_development: config.mode == Mode::Dev,
             backup_interval: config.backups.as_ref().map(|backups| backups.every),
+            are_backups_local: config.backups.as_ref().is_some_and(|backups| backups.is_local),
             renewed_ports: renewed.map(|(port, _)| port).collect(),
             // Each start writes a certificate with this lifetime.
             renewal_margin: identity.map(|identity| identity.settings.certificate_lifetime() / 2),
@@ -49,10 +51,15 @@ impl UpkeepSchedule {
             (port, Certificate { expires, renewal_margin })
         });
         let progress = metrics.backup_progress();
-        let backups = |every| Backups { every, age: progress.age, is_failing: progress.is_failing };
+        let backups = self.backup_interval.map(|every| Backups {
+            every,
+            age: progress.age,
+            is_failing: progress.is_failing,
+        });
         Upkeep {
             certificates: certificates.collect(),
-            backups: self.backup_interval.map(backups),
+            backups: backups.filter(|_| !self.are_backups_local),
+            local_backups: backups.filter(|_| self.are_backups_local),
             is_for_development: self.is_for_development,
         }
     }

@@ -336,6 +336,19 @@ fn the_backups_of_the_leader_count() {
 }
 
 #[test]
+fn backups_in_the_data_directories_are_not_enough() {
+    let mut facts = three();
+    for server in &mut facts.servers {
+        upkeep(|upkeep| upkeep.local_backups = upkeep.backups.take())(server);
+    }
+    let results =
+        |facts: &_| backups::schedule(facts).iter().map(|finding| finding.result).collect::<Vec<_>>();
+    assert_eq!(results(&facts), [Warn]);
+    upkeep(|upkeep| upkeep.local_backups.as_mut().unwrap().failing = true)(&mut facts.servers[2]);
+    assert_eq!(results(&facts), [Warn, Warn]);
+}
+
+#[test]
 fn a_server_that_reads_definitions_as_before_is_named() {
     let reads = |lenient| problems_after(upkeep(move |upkeep| upkeep.lenient_definitions = lenient));
     assert_eq!(reads(Some(true)), one("definitions", Warn));

@@ -361,7 +361,7 @@ async fn late_backups_and_certificates_near_their_end_are_warnings() {
     let upkeep = Upkeep {
         certificates: vec![("grpc", expires_in(3, None)), ("peer", expires_in(2, Some(3)))],
         backups: Some(Backups { every: hours(2), age: Some(hours(5)), is_failing: false }),
-        is_for_development: false,
+        ..Upkeep::default()
     };
     let found = overview::of(&view(&served), &*served.registry, None, Some(&upkeep), 0).unwrap().upkeep;
     assert_eq!(found[1].text, "this server's grpc certificate expires in 3 days");

@@ -1,5 +1,4 @@
-//! Backups in a directory. All servers need access to the same one, so that a new leader finds the existing
-//! backups.
+//! Backups in a directory.
 
 #![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
@@ -12,6 +11,9 @@ use std::{
 
 use super::BackupStore;
 use crate::backup::draft::Draft;
+
+/// Bytes after which a file is flushed. One large flush would delay those of the log on the same disk.
+const UNFLUSHED_BYTES_MAX: usize = 4 << 20;
 
 /// A directory of backups.
 pub(super) struct Directory(PathBuf);
@@ -42,7 +44,7 @@ impl BackupStore for Directory {
     fn write(&self, name: &str, fill: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let target = self.0.join(name);
         let draft = Draft::new(&target)?;
-        let mut out = BufWriter::new(&draft.file);
+        let mut out = BufWriter::new(FlushedInSteps { file: &draft.file, unflushed_bytes: 0 });
         fill(&mut out)?;
         out.flush()?;
         drop(out);
@@ -55,5 +57,27 @@ impl BackupStore for Directory {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         fs::remove_file(self.0.join(name))
+    }
+}
+
+/// A file that is flushed while it is written.
+struct FlushedInSteps<'a> {
+    file: &'a File,
+    unflushed_bytes: usize,
+}
+
+impl Write for FlushedInSteps<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unflushed_bytes >= UNFLUSHED_BYTES_MAX {
+            self.file.sync_data()?;
+            self.unflushed_bytes = 0;
+        }
+        let written = self.file.write(bytes)?;
+        self.unflushed_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use spine_core::{State, Status};
 use spine_proto::v1;
+use spine_registry::overview::Backups;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{DISK_TIMEOUT, millis};
@@ -58,14 +59,16 @@ impl Upkeep {
             checks.any(|check| check.details.host_lease && check.status == Status::Critical)
         });
         let silent: Vec<_> = silent.map(|node| &node.name).collect();
+        let encode = |backups: Backups| v1::BackupSchedule {
+            every_ms: millis(backups.every),
+            age_ms: backups.age.map(millis),
+            failing: backups.is_failing,
+            index: metrics.backup_progress().index,
+        };
         v1::Upkeep {
             certificates: certificates.collect(),
-            backups: upkeep.backups.map(|backups| v1::BackupSchedule {
-                every_ms: millis(backups.every),
-                age_ms: backups.age.map(millis),
-                failing: backups.is_failing,
-                index: metrics.backup_progress().index,
-            }),
+            backups: upkeep.backups.map(encode),
+            local_backups: upkeep.local_backups.map(encode),
             silent_hosts: silent.iter().take(SILENT_HOSTS_NAMED).map(ToString::to_string).collect(),
             silent_hosts_count: silent.len() as u64,
             lenient_definitions,

@@ -7,7 +7,7 @@ use super::Metrics;
 /// Result of the last attempts of this server to write a backup.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BackupProgress {
-    /// Age of the newest backup. `None`: there is none, or another server leads.
+    /// Age of the newest backup. `None`: there is none, or another server writes them.
     pub(crate) age: Option<Duration>,
     /// Index of the state in that backup. 0 without one.
     pub(crate) index: u64,
@@ -18,7 +18,7 @@ pub(crate) struct BackupProgress {
 }
 
 impl Metrics {
-    /// Sets the age of the newest backup. `None`: there is none, or another server leads.
+    /// Sets the age of the newest backup. `None`: there is none, or another server writes them.
     pub fn newest_backup(&self, age: Option<Duration>) {
         self.backup_age.set(age.map_or(f64::NAN, |age| age.as_secs_f64()));
         let mut progress = self.backups.lock();
@@ -37,7 +37,7 @@ impl Metrics {
         self.backups.lock().is_failing = true;
     }
 
-    /// Records that no backup is due any more: it was written, or another server leads.
+    /// Records that no backup is due any more: it was written, or another server writes them.
     pub(crate) fn backup_settled(&self) {
         self.backups.lock().is_failing = false;
     }

@@ -87,7 +87,7 @@ pub const SERIES: &[Row] = &[
     row("spine_checkpoint_failures_total", "Checkpoints that could not be written"),
     row(
         "spine_backup_age_seconds",
-        "Time since the start of the newest backup; NaN: there is none, or another server leads",
+        "Time since the start of the newest backup; NaN: there is none, or another server writes them",
     ),
     row("spine_backup_failures_total", "Backups that could not be written"),
     row(

@@ -1,0 +1,84 @@
+//! Space for backups on the disk of the data. A server stops when that disk is full, so the data come first.
+
+use std::{io, path::Path};
+
+use super::{names::expendable, store::BackupStore};
+use crate::machine::Disk;
+
+/// Free space for the log.
+const LOG_BYTES: u64 = 512 << 20;
+/// Free space in copies of the state: two checkpoints are kept while a third is written.
+const STATE_COPIES: u64 = 3;
+
+/// Free space that backups leave on the disk of the data.
+#[derive(Clone, Copy)]
+pub(super) struct Reserve<'a> {
+    data_dir: &'a Path,
+    bytes: u64,
+}
+
+impl<'a> Reserve<'a> {
+    pub(super) fn new(data_dir: &'a Path, state_bytes: u64) -> Self {
+        Self { data_dir, bytes: state_bytes.saturating_mul(STATE_COPIES).saturating_add(LOG_BYTES) }
+    }
+
+    /// Fails with [`io::ErrorKind::StorageFull`] unless `more` bytes fit beside the reserve.
+    pub(super) fn check(self, more: u64) -> io::Result<()> {
+        let free = Disk::of(self.data_dir)?.available_bytes;
+        let needed = self.bytes.saturating_add(more);
+        if free >= needed {
+            return Ok(());
+        }
+        let text = format!(
+            "the disk of the data has {} MiB free, and a backup needs {} MiB with the reserve for the data; free \
+             some space, or give --backup-to another destination",
+            free >> 20,
+            needed.div_ceil(1 << 20)
+        );
+        Err(io::Error::new(io::ErrorKind::StorageFull, text))
+    }
+
+    /// True if `more` bytes are known not to fit beside the reserve.
+    pub(super) fn is_short_of(self, more: u64) -> bool {
+        self.check(more).is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
+    }
+
+    /// Removes the oldest backups until `more` bytes fit beside the reserve. The newest one stays.
+    pub(super) fn make_room(self, store: &dyn BackupStore, more: u64) -> io::Result<()> {
+        let oldest_first = expendable(store.files()?.iter().map(String::as_str));
+        for name in oldest_first.iter().take_while(|_| self.is_short_of(more)) {
+            store.remove(&name.to_string())?;
+            tracing::warn!(file = %name, "a backup was removed, because the disk of the data is short of space");
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, sync::Arc, time::Duration};
+
+    use super::*;
+    use crate::{
+        backup::{names::BackupName, store},
+        config::BackupTo,
+    };
+
+    #[test]
+    fn backups_give_way_only_on_a_short_disk_and_the_newest_stays() {
+        let place = tempfile::tempdir().unwrap();
+        let names = [1, 2, 3].map(|index| BackupName::new("a1", index, Duration::ZERO).to_string());
+        for name in &names {
+            fs::write(place.path().join(name), "").unwrap();
+        }
+        let runtime = Arc::new(tokio::runtime::Builder::new_current_thread().build().unwrap());
+        let store = store::open(&BackupTo::Directory(place.path().into()), &runtime).unwrap();
+        Reserve { data_dir: place.path(), bytes: 0 }.make_room(&*store, 0).unwrap();
+        assert_eq!(store.files().unwrap().len(), 3);
+
+        let short = Reserve::new(place.path(), u64::MAX);
+        short.make_room(&*store, 0).unwrap();
+        assert_eq!(store.files().unwrap(), names[2..]);
+        assert_eq!(short.check(0).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    }
+}
