@@ -26,7 +26,20 @@ impl Governance {
     /// Sets the mode of the cluster. In a dry run, refusals are only counted and logged. A cluster that
     /// enforces a mode refuses to begin one.
     pub async fn set_mode(&self, mode: v1::GovernanceMode, dry_run: bool) -> Result<()> {
-        let request = v1::SetGovernanceModeRequest { mode: mode.into(), dry_run };
+        self.set(v1::SetGovernanceModeRequest { mode: mode.into(), dry_run, public_discovery: false }).await
+    }
+
+    /// Sets the mode `all` with public discovery: everybody finds services, and other reads need a right.
+    pub async fn set_public_discovery(&self, dry_run: bool) -> Result<()> {
+        // An older server would ignore the field, and hide all services.
+        if self.status().await?.public_discovery.is_none() {
+            return Err(crate::Error::Config("public discovery needs servers of release 0.8.0".into()));
+        }
+        let mode = v1::GovernanceMode::All.into();
+        self.set(v1::SetGovernanceModeRequest { mode, dry_run, public_discovery: true }).await
+    }
+
+    async fn set(&self, request: v1::SetGovernanceModeRequest) -> Result<()> {
         let set: v1::SetGovernanceModeResponse = self.0.pool.call(Kind::Write, request).await?;
         let v1::SetGovernanceModeResponse {} = set;
         Ok(())

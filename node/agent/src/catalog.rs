@@ -102,6 +102,7 @@ pub(super) mod tests {
             checks: changed.map(|row| serde_json::to_value(row).unwrap()).collect(),
             removed: None,
             mode: Mode::Open,
+            public_discovery: false,
             datacenter: "dc1".into(),
             digest: Some(digest([], checks)),
         }

@@ -26,13 +26,13 @@ pub(super) fn is_about_host(request: &Parts) -> bool {
 }
 
 impl Host {
-    /// Answers such a read. In the mode `all`, the client sees what it was allowed to write. `None` if the
-    /// agent knows no right of the client.
+    /// Answers such a read. In the mode `all` without public discovery, the client sees what it was allowed to write,
+    /// and gets `None` if the agent knows no right of it.
     pub(super) async fn answer_offline(&self, request: &Parts) -> Option<Response<Body>> {
         let stored = self.store.get();
         let (offers, rights) = (&stored.offers, &stored.rights);
         let token = TokenHash::of(Token::of(&request.uri, &request.headers).as_ref());
-        let (reads_all, now) = (rights.mode? != Mode::All, self.clock.wall());
+        let (reads_all, now) = (rights.mode? != Mode::All || rights.public_discovery, self.clock.wall());
         if !reads_all && !rights.knows(&token, now) {
             return None;
         }
@@ -69,12 +69,24 @@ impl Host {
             rights.allows(&token, &right, now)
         };
 
+        let shown = |row: &Arc<Check>| {
+            let mut row = self.present_form(row);
+            if !may_write(&row) {
+                spine_registry::view::remove_secrets(&mut row);
+                if rights.public_discovery {
+                    row.remove_details();
+                }
+            }
+            Arc::new(row)
+        };
+
         let description = HostDescription {
             datacenter: rights.datacenter.clone()?,
             name: self.name.clone(),
             node: self.node.clone(),
             instances: instances.into_values().collect(),
-            checks: checks.values().map(|row| self.present_form(row, may_write(row)).into()).collect(),
+            checks: checks.values().map(shown).collect(),
+            shows_settings: !rights.public_discovery || rights.allows(&token, &Right::Agent, now),
         };
         let mut own = Request::get(request.uri.clone()).body(Body::empty()).ok()?;
         own.headers_mut()
@@ -87,7 +99,7 @@ impl Host {
     }
 
     /// Row with the status that the host knows now.
-    fn present_form(&self, row: &Check, shows_secrets: bool) -> Check {
+    fn present_form(&self, row: &Check) -> Check {
         let mut row = row.clone();
         match self.results.get(&row.definition.id) {
             Some(result) if result.holds_for(&row.definition.kind, Instant::now()) => {
@@ -99,9 +111,6 @@ impl Host {
                 row.output = TTL_EXPIRED.into();
             }
             _ => {}
-        }
-        if !shows_secrets {
-            spine_registry::view::remove_secrets(&mut row);
         }
         row
     }

@@ -164,6 +164,7 @@ async fn fetch_if_listed(
         let Some(state) = state.filter(is_own) else { return Ok(None) };
         host.store.change(|stored| {
             stored.rights.mode = Some(state.mode);
+            stored.rights.public_discovery = state.public_discovery;
             stored.rights.datacenter = Some(state.datacenter.clone());
         });
         if state.digest.is_none() || changes.is_empty() {

@@ -26,7 +26,7 @@ use clap::Args;
 use self::finding::Verdict;
 pub(super) use self::{
     cluster_facts::{ClusterFacts, ServerFacts},
-    diagnose::{diagnose, memory_warnings},
+    diagnose::{diagnose, future_refusals, memory_warnings},
     gather::{gather, gather_with},
 };
 use super::{Connection, Format, Printing, Streams, exit::Failure, print};

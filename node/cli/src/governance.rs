@@ -7,7 +7,10 @@ mod switch;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use spine_client::proto as v1;
-use spine_core::{WallTime, access::AccessSettings};
+use spine_core::{
+    WallTime,
+    access::{self, AccessSettings},
+};
 
 use super::{
     Connection, Printing, Streams,
@@ -31,8 +34,8 @@ pub struct Governance {
 enum GovernanceCommand {
     /// Set the mode of the whole cluster
     ///
-    /// The command says first what would stop. It refuses a mode below the --governance of a server, which would take no
-    /// writes in it.
+    /// The command says first what would stop. It refuses a mode below the --governance of a server, which would go on
+    /// enforcing that.
     Mode {
         /// Requests that need rights
         mode: Mode,
@@ -40,7 +43,7 @@ enum GovernanceCommand {
         /// the mode open
         #[arg(long)]
         dry_run: bool,
-        /// With the mode all: let DNS and clients without a credential go on finding services
+        /// With the mode all: let everybody find services, with any credential or none. `spine init` begins so
         #[arg(long)]
         keep_discovery: bool,
         /// Don't ask before something stops, or access control is turned off
@@ -72,12 +75,16 @@ enum Mode {
     All,
 }
 
-pub(super) use self::{init::failed, switch::takes_writes};
+pub(super) use self::{
+    init::failed,
+    switch::{enforced, is_stricter},
+};
 
 /// Settings of the cluster.
 #[derive(Serialize)]
 struct GovernanceReport {
     mode: &'static str,
+    public_discovery: bool,
     dry_run: bool,
     bootstrapped: bool,
     /// Time before which no accepted grant was issued. `None`: grants of any time are accepted.
@@ -87,13 +94,14 @@ struct GovernanceReport {
 impl Report for GovernanceReport {
     fn facts(&self) -> Vec<Fact> {
         let dry_run = if self.dry_run { " (dry run: nothing is refused)" } else { "" };
+        let discovery = if self.public_discovery { " --keep-discovery" } else { "" };
         let token = if self.bootstrapped {
             "created"
         } else {
             "none yet; create it: curl -X PUT http://SERVER:8500/v1/acl/bootstrap"
         };
         let mut facts = vec![
-            Fact::new("mode", &format!("{}{dry_run}", self.mode)),
+            Fact::new("mode", &format!("{}{discovery}{dry_run}", self.mode)),
             Fact::new("first management token", token),
         ];
         facts.extend(
@@ -116,11 +124,6 @@ impl Governance {
         let governance = &client.governance;
         match command {
             Some(GovernanceCommand::Mode { mode, dry_run, keep_discovery, yes }) => {
-                let mode = match mode {
-                    Mode::Open => v1::GovernanceMode::Open,
-                    Mode::Writes => v1::GovernanceMode::Writes,
-                    Mode::All => v1::GovernanceMode::All,
-                };
                 let change = ModeChange { mode, dry_run, keep_discovery };
                 change.make(&self.connection, &client, yes, streams).await?;
             }
@@ -136,6 +139,7 @@ impl Governance {
                 v1::GovernanceMode::All => "all",
                 v1::GovernanceMode::Open | v1::GovernanceMode::Unspecified => "open",
             },
+            public_discovery: status.public_discovery(),
             dry_run: status.dry_run,
             bootstrapped: status.bootstrapped,
             grants_accepted_from: (status.grants_accepted_from_ms > 0)
@@ -147,7 +151,7 @@ impl Governance {
 
 /// Change of the mode.
 struct ModeChange {
-    mode: v1::GovernanceMode,
+    mode: Mode,
     dry_run: bool,
     keep_discovery: bool,
 }
@@ -160,44 +164,42 @@ impl ModeChange {
         yes: bool,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        use v1::GovernanceMode::{All, Open, Writes};
         let Self { mode, dry_run, keep_discovery } = self;
-        if keep_discovery && mode != All {
+        let (sent, mode) = match mode {
+            Mode::Open => (v1::GovernanceMode::Open, access::Mode::Open),
+            Mode::Writes => (v1::GovernanceMode::Writes, access::Mode::Writes),
+            Mode::All => (v1::GovernanceMode::All, access::Mode::All),
+        };
+        if keep_discovery && mode != access::Mode::All {
             return Err(Failure::Usage(
                 "only the mode all hides services: leave out --keep-discovery".into(),
             ));
         }
         let present = client.governance.status().await?;
-        let enforced = if present.dry_run { Open } else { present.mode() };
-        // Servers before release 0.7.0 would begin it, and --keep-discovery writes before the mode is set.
-        if dry_run && enforced != Open {
+        let (from, to) = (enforced(&present), switch::settings(mode, keep_discovery));
+        if dry_run && from.is_enforced() {
             return Err(Failure::GuardFailed(AccessSettings::DRY_RUN_REFUSAL.into()));
         }
-        if mode == Open && enforced != Open {
+        if from.is_enforced() && !to.is_enforced() {
             confirm_no_protection(yes, streams)?;
         }
-        if !dry_run && mode != All && mode != enforced {
-            let warning = switch::check_servers(connection, client, mode).await?;
-            if let Some(warning) = warning.filter(|_| enforced != Open) {
-                writeln!(streams.err, "warning: {warning}")?;
-            }
+        if from.is_stricter_than(&to) {
+            switch::check_servers(connection, client, &to).await?;
         }
-        let mut effects = switch::what_stops(client, enforced, mode).await;
-        if present.mode() == Open && mode != Open && !dry_run {
+        let mut effects = switch::what_stops(client, &from, &to).await;
+        if present.mode() == v1::GovernanceMode::Open && to.is_enforced() && !dry_run {
             let effect = "writes without a credential will be refused, heartbeats too; to see first who sends them, add --dry-run";
             effects.insert(0, effect.to_owned());
         }
-        effects.retain(|effect| !(keep_discovery && effect.contains("--keep-discovery")));
+        if from.mode == access::Mode::All && mode == access::Mode::Writes {
+            effects.push("everybody who reaches a port will read every key".to_owned());
+        }
         // A dry run stops nothing yet.
         streams.announce(&effects, yes || dry_run)?;
         if keep_discovery {
-            // The mode open takes no policies.
-            if present.mode() == Open {
-                client.governance.set_mode(Writes, true).await?;
-            }
-            switch::keep_discovery(client).await?;
+            return Ok(client.governance.set_public_discovery(dry_run).await?);
         }
-        Ok(client.governance.set_mode(mode, dry_run).await?)
+        Ok(client.governance.set_mode(sent, dry_run).await?)
     }
 }
 

@@ -15,8 +15,8 @@ use super::{
     facts::{Fact, Report, print_report},
 };
 
-/// Time for asking the servers about their memory. During an upgrade one of them is often down.
-const MEMORY_CHECKED_WITHIN: Duration = Duration::from_secs(3);
+/// Time for asking the servers about their memory and their readers. During an upgrade one of them is often down.
+const SERVERS_ASKED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Show the status of an upgrade, or make it final.
 #[derive(Args, Debug)]
@@ -45,18 +45,17 @@ impl Upgrade {
         match self.command {
             UpgradeCommand::Status => {
                 let status = client.admin.upgrade_status().await?;
-                print_report(streams, self.printing.output, &UpgradeReport::from(status))?;
+                let gathered = timeout(SERVERS_ASKED_WITHIN, doctor::gather(&self.connection, streams)).await;
+                let facts = gathered.ok().and_then(Result::ok);
+                let mut report = UpgradeReport::from(status);
+                // The server that was asked may be of the older release, which doesn't know of the switch.
+                report.refused_readers = facts.as_ref().and_then(doctor::future_refusals);
+                print_report(streams, self.printing.output, &report)?;
                 // Upgraded servers refuse growth beyond their memory as soon as they are a majority.
-                match timeout(MEMORY_CHECKED_WITHIN, doctor::gather(&self.connection, streams)).await {
-                    Ok(Ok(facts)) => {
-                        for warning in doctor::memory_warnings(&facts) {
-                            writeln!(streams.err, "warning: {warning}")?;
-                        }
-                    }
-                    Ok(Err(_)) | Err(_) => writeln!(
-                        streams.err,
-                        "warning: the servers' memory wasn't checked: run spine doctor"
-                    )?,
+                let unchecked =
+                    || vec!["the servers' memory and readers weren't checked: run spine doctor".to_owned()];
+                for warning in facts.as_ref().map_or_else(unchecked, doctor::memory_warnings) {
+                    writeln!(streams.err, "warning: {warning}")?;
                 }
                 Ok(())
             }
@@ -67,6 +66,10 @@ impl Upgrade {
         }
     }
 }
+
+/// Announcement of the switch to public discovery.
+const KEYS_NEED_A_RIGHT: &str = "the mode changes from `writes` to `all --keep-discovery`: everybody finds services, \
+    but keys need a right; `spine governance mode writes` keeps the mode";
 
 /// Features that change what a running system does, in the operator's words.
 const CORRECTIONS: &[(Feature, &str)] = &[
@@ -118,6 +121,9 @@ struct UpgradeReport {
     final_in_ms: Option<u64>,
     held_by: Vec<String>,
     corrections: Vec<&'static str>,
+    /// Readers that public discovery will refuse. `None` if the cluster keeps its mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refused_readers: Option<Vec<String>>,
 }
 
 impl From<v1::UpgradeStatusResponse> for UpgradeReport {
@@ -129,6 +135,7 @@ impl From<v1::UpgradeStatusResponse> for UpgradeReport {
             final_in_ms: status.final_in_ms,
             held_by: status.held_by,
             corrections: corrections(status.rules, status.next_rules),
+            refused_readers: None,
         }
     }
 }
@@ -136,6 +143,10 @@ impl From<v1::UpgradeStatusResponse> for UpgradeReport {
 impl Report for UpgradeReport {
     fn facts(&self) -> Vec<Fact> {
         let mut facts = vec![Fact::new("rules in force", &self.rules)];
+        if let Some(readers) = &self.refused_readers {
+            facts.push(Fact::new("once final", KEYS_NEED_A_RIGHT));
+            facts.extend(readers.iter().map(|reader| Fact::new("will be refused", reader)));
+        }
         if self.r#final {
             facts.push(Fact::new("upgrade", "final"));
             return facts;

@@ -202,7 +202,7 @@ pub enum Feature {
     /// Authorities record their creator, and a creator may be a person who has logged in with a browser.
     AllPeopleAreCreators,
 
-    /// The mode `all` can leave discovery public.
+    /// The mode `all` can leave discovery public. Clusters with identities get that instead of the mode `writes`.
     PublicDiscovery,
 }
 

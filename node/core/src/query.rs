@@ -269,6 +269,10 @@ impl Query for Nodes {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// One node with its instances.
@@ -327,6 +331,10 @@ impl Query for NodeServices {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// All services, each with the tags of its instances.
@@ -359,6 +367,10 @@ impl Query for Services {
 
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 
@@ -446,6 +458,10 @@ impl Query for ServiceHealth {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 impl State {
@@ -522,6 +538,10 @@ impl Query for AllEndpoints {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Page of services with their instances, by the services' names in lower case.
@@ -577,6 +597,10 @@ impl Query for ServicesAfter {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// One instance with its node and checks.
@@ -603,6 +627,10 @@ impl Query for InstanceHealth {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Looks up an instance by id: on the named node, or else on the one other server's node that has the id.
@@ -621,5 +649,9 @@ impl Query for FindInstance {
     fn restrict(&self, found: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {
         // The caller knows the id, and learns only on which server it is registered.
         Ok(found)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }

@@ -17,6 +17,7 @@
 
 use crate::{
     command::{Command, Entry, Renewal},
+    event::Change,
     feature::Feature,
     outcome::{Outcome, Rejection},
     state::State,
@@ -69,6 +70,8 @@ impl State {
     /// Puts the highest feature level in force. For a new cluster, which has no server with an older release.
     #[must_use]
     pub fn with_newest_rules(mut self) -> Self {
+        // A backup from before the upgrade mustn't open the keys again.
+        self.begin_public_discovery(self.index());
         self.feature_level = RULES_KNOWN;
         self
     }
@@ -93,6 +96,11 @@ impl State {
         }
         if begun.contains(&Feature::LostLocksAreNotHeld.level()) {
             self.record_present_lock_holders();
+        }
+        if begun.contains(&Feature::PublicDiscovery.level())
+            && let Some(row) = self.begin_public_discovery(w.index)
+        {
+            w.emit(Change::Governance(row));
         }
         self.feature_level = level;
         if begun.contains(&Feature::OnlySilenceIsHeld.level()) {

@@ -32,6 +32,7 @@ mod mirror;
 mod nested_txn;
 mod new_cluster;
 mod one_instance;
+mod public_discovery;
 mod references;
 mod register;
 mod removal;

@@ -5,39 +5,44 @@
 //! restricts its answers.
 
 mod bodies;
+mod future_refusals;
 mod holder;
 mod identities;
 mod identity;
 mod precheck;
 mod principals;
+mod reading;
 mod screening;
 mod used;
 
 use std::{
     fmt,
-    hash::{Hash, Hasher},
-    sync::{Arc, LazyLock, Weak, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
 
 use sha2::{Digest, Sha256};
 use spine_core::{
-    Answer, Command, Dialect, GovernanceChange, Index, Query, Rejection, Renewal, RequestId, State, Topic,
-    Ttl, WallTime,
+    Command, Dialect, GovernanceChange, Index, Rejection, Renewal, RequestId, State, Ttl, WallTime,
     access::{
-        ANONYMOUS, Access, Authorization, CredentialId, Decision, Governance, Mode, Need, Needs, Principal,
-        Reader, Reason, Refusal, RequestAuthor, Resource, RuleSet, SecretHash, needs, needs_no_credential,
-        registered_addresses,
+        Access, AccessSettings, Authorization, Authorizer, CredentialId, Decision, Governance, Mode, Need,
+        Needs, Principal, Reason, Refusal, RequestAuthor, Resource, RuleSet, SecretHash, needs,
+        needs_no_credential, registered_addresses,
     },
     identity::IdentityRole,
 };
 use tokio::sync::Semaphore;
 
-use self::holder::{Holder, Holders};
+pub(crate) use self::reading::ReadRights;
 pub use self::{
     bodies::BodyMeter,
     identities::{ExternalIdentities, IdentityError},
     precheck::{Demand, precheck},
+    reading::RightsId,
     used::UsedCredential,
+};
+use self::{
+    future_refusals::FutureRefusals,
+    holder::{Holder, Holders},
 };
 use crate::{
     limits::{PREPARED_MAX, STRANGER_BODIES_BYTES_MAX},
@@ -153,6 +158,9 @@ type WallClock = dyn Fn() -> WallTime + Send + Sync;
 pub struct AccessControl {
     /// Allowed difference between the clocks of this server and of the one that issued a credential.
     clock_skew: Ttl,
+    /// Mode that this server enforces on its own ports, also in a cluster with a lower one.
+    least: AccessSettings,
+    future_refusals: FutureRefusals,
     wall: Arc<WallClock>,
     observer: Arc<dyn RefusalObserver>,
     holders: Holders,
@@ -179,12 +187,31 @@ impl AccessControl {
         let wall = Arc::new(wall);
         Self {
             clock_skew,
+            least: AccessSettings::default(),
+            future_refusals: FutureRefusals::default(),
             observer,
             holders: Holders::new(datacenter, wall.clone()),
             wall,
             preparing: Arc::new(Semaphore::new(PREPARED_MAX)),
             stranger_bytes: Arc::new(Semaphore::new(STRANGER_BODIES_BYTES_MAX)),
         }
+    }
+
+    /// Makes this server enforce a mode on its own ports, also in a cluster with a lower one.
+    #[must_use]
+    pub fn enforcing(self, least: AccessSettings) -> Self {
+        Self { least, ..self }
+    }
+
+    /// Settings that hold for the clients of this server: those of the cluster, with the mode that this server
+    /// [enforces](Self::enforcing) if that is stricter.
+    pub fn settings(&self, state: &State) -> AccessSettings {
+        state.governance().settings().content.at_least(&self.least)
+    }
+
+    /// Authorizer for the clients of this server.
+    fn authorizer(&self, state: &State) -> Authorizer {
+        Authorizer { settings: self.settings(state), ..state.governance().authorizer(self.clock_skew) }
     }
 
     /// Wall time of this server.
@@ -220,8 +247,7 @@ impl AccessControl {
     /// request is authorized, because the authorizer doesn't wait.
     pub async fn prepare(&self, state: &State, credential: Option<&Credential>) {
         if let (Some(Credential(text)), Some(identities)) = (credential, self.identities())
-            && (state.governance().settings().content.mode != Mode::Open
-                || state.governance().has_server_identity())
+            && (self.settings(state).mode != Mode::Open || state.governance().has_server_identity())
         {
             identities.prepare(state.governance(), text).await;
         }
@@ -279,11 +305,31 @@ impl AccessControl {
         write: Write<'_>,
         id: Option<RequestId>,
     ) -> Result<Authorization, Rejection> {
-        let authorization = self.authorize_needs(state, sender, write, id)?;
+        // The write may have come through any server, so only the cluster's mode counts.
+        let authorizer = state.governance().authorizer(self.clock_skew);
+        let authorization = self.authorize_needs(state, &authorizer, sender, write, id)?;
         if let Some(id) = id {
             state.check_session_owner(id.session, &authorization.author)?;
         }
         Ok(authorization)
+    }
+
+    /// True if this server enforces a stricter mode than its cluster.
+    pub fn is_stricter_than_cluster(&self, state: &State) -> bool {
+        self.least.is_stricter_than(&state.governance().settings().content)
+    }
+
+    /// Checks a write of this server's own client by the mode that it enforces. The leader authorizes it as usual.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`] with the reason.
+    pub fn check_own_client(
+        &self,
+        state: &State,
+        sender: Sender<'_>,
+        write: Write<'_>,
+    ) -> Result<(), Rejection> {
+        self.authorize_needs(state, &self.authorizer(state), sender, write, None).map(drop)
     }
 
     /// Author of a sender's requests. It has no principal if the credential isn't accepted.
@@ -294,6 +340,7 @@ impl AccessControl {
     fn authorize_needs(
         &self,
         state: &State,
+        authorizer: &Authorizer,
         sender: Sender<'_>,
         write: Write<'_>,
         id: Option<RequestId>,
@@ -316,7 +363,7 @@ impl AccessControl {
         {
             self.guard_governance(state, sender, &needs(command, state))?;
         }
-        let is_open = governance.settings().content.mode == Mode::Open;
+        let is_open = authorizer.settings.mode == Mode::Open;
         if is_open && sender.credential.is_none() {
             return Ok(authorization(sender.unnamed_author(), Vec::new()));
         }
@@ -327,18 +374,15 @@ impl AccessControl {
             return Ok(authorization(author, Vec::new()));
         }
         let needs = write.needs(Needs::of(&author, state).numbered(id));
-        self.enforce(state, sender.dialect, principal, &needs)?;
+        self.enforce(state, authorizer, sender.dialect, principal, &needs)?;
         if let Ok(holder) = &holder
             && !holder.may_register_at(|| write.addresses(state))
         {
             let refusal =
                 Refusal { reason: Reason::WrongAddress, principal: holder.principal.id.clone(), need: None };
-            self.refuse(refusal, sender.dialect, governance.settings().content.dry_run)?;
+            self.refuse(refusal, sender.dialect, authorizer.settings.dry_run)?;
         }
-        let ranges = principal.map_or_else(
-            |_| Vec::new(),
-            |principal| governance.authorizer(self.clock_skew).ranges(principal, &needs),
-        );
+        let ranges = principal.map_or_else(|_| Vec::new(), |principal| authorizer.ranges(principal, &needs));
         Ok(authorization(author, ranges))
     }
 
@@ -354,7 +398,8 @@ impl AccessControl {
             self.guard_governance(state, sender, needs)?;
         }
         let holder = self.holders.find(state, sender);
-        self.enforce(state, sender.dialect, principal(&holder), needs)
+        self.note_future_needs(state, sender, needs.iter().cloned());
+        self.enforce(state, &self.authorizer(state), sender.dialect, principal(&holder), needs)
     }
 
     /// Enforces all needs of a request that changes governance, whatever the mode is.
@@ -394,7 +439,7 @@ impl AccessControl {
     pub(crate) fn rights_changed(&self, state: &State, sender: Sender<'_>) -> Option<Index> {
         let governance = state.governance();
         let settings = governance.settings();
-        if !settings.content.is_enforced() {
+        if !self.settings(state).is_enforced() {
             return Some(settings.modify_index);
         }
         let principal = self.holders.find(state, sender).ok()?.principal;
@@ -413,32 +458,15 @@ impl AccessControl {
         Some(state.governance().holder_name(credentials.first()?, id, authority.as_ref()).to_string())
     }
 
-    /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read
-    /// everything.
-    pub(crate) fn reading<Q: Query>(&self, state: &State, cx: &Context, query: &Q) -> Option<ReadRights<'_>> {
-        let sender = Sender::from(cx);
-        let settings = &state.governance().settings().content;
-        if !settings.mode.restricts(query.secrecy()) || sender.dialect.is_cluster() {
-            return None;
-        }
-        Some(ReadRights {
-            access: self,
-            mode: settings.mode,
-            is_dry_run: settings.dry_run,
-            dialect: sender.dialect,
-            holder: self.holders.find(state, sender),
-        })
-    }
-
     /// Asks the authorizer, and reports a refusal. In a dry run a refusal is no error.
     fn enforce(
         &self,
         state: &State,
+        authorizer: &Authorizer,
         dialect: Dialect,
         principal: Result<&Principal, Reason>,
         needs: &[Need],
     ) -> Result<(), Rejection> {
-        let authorizer = state.governance().authorizer(self.clock_skew);
         self.carry_out(state, authorizer.decide(principal, needs, self.wall()), principal, dialect)
     }
 
@@ -495,155 +523,7 @@ fn principal(holder: &Result<Holder, Reason>) -> Result<&Principal, Reason> {
     }
 }
 
-/// Rights of a request's sender to read.
-pub(crate) struct ReadRights<'a> {
-    access: &'a AccessControl,
-    mode: Mode,
-    is_dry_run: bool,
-    dialect: Dialect,
-    holder: Result<Holder, Reason>,
-}
-
-/// Identity of the rights that restricted an answer. Two requests with equal ones get the same answers,
-/// whoever sends them.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[doc(hidden)]
-pub struct RightsId {
-    /// `None` for a credential that isn't valid, in a dry run.
-    rules: Option<RulesAddress>,
-    /// Only a sender with a credential is told that rows were left out.
-    is_anonymous: bool,
-    /// Index of the last change of the settings.
-    settings: Index,
-    /// Credential, in a dry run: a refusal is reported only for the request that builds an answer.
-    reported: Option<Vec<CredentialId>>,
-}
-
-/// Rule set that is compared by its address. No other one gets that address while this value exists.
-#[derive(Clone, Debug)]
-struct RulesAddress(Weak<RuleSet>);
-
-impl PartialEq for RulesAddress {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.ptr_eq(&other.0)
-    }
-}
-
-impl Eq for RulesAddress {}
-
-impl Hash for RulesAddress {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.0.as_ptr().hash(hasher);
-    }
-}
-
-impl ReadRights<'_> {
-    /// Answers a query with what the sender may read.
-    pub(crate) fn ask<V: Send>(
-        &self,
-        query: &dyn Query<Value = V>,
-        state: &State,
-    ) -> Result<Answer<V>, Error> {
-        self.check_credential(state)?;
-        let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
-        let reads_nothing = !rules.is_some_and(|rules| allows_any(rules, Access::Read));
-        if !self.is_dry_run && (reads_nothing || query.is_large(state)) {
-            self.refuse_without_rows(query, state)?;
-        }
-        let reader = Reader::new(self.mode, rules);
-        let restricted = query.ask_as(state, &reader);
-        if let Err(need) = &restricted {
-            self.enforce(state, std::slice::from_ref(need))?;
-        }
-        let answer = match restricted {
-            Ok(answer) if !(reader.has_hidden() && self.is_dry_run) => {
-                Answer { is_restricted: reader.has_hidden(), ..answer }
-            }
-            // Nothing is left out in a dry run.
-            Ok(_) | Err(_) => query.ask(state),
-        };
-        Ok(self.with_rights(state, answer))
-    }
-
-    /// Refuses a query that would be refused even if there were no rows, without reading them.
-    pub(crate) fn refuse_without_rows<V: Send>(
-        &self,
-        query: &dyn Query<Value = V>,
-        state: &State,
-    ) -> Result<(), Error> {
-        static EMPTY: LazyLock<State> = LazyLock::new(State::new);
-
-        let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
-        match query.ask_as(&EMPTY, &Reader::new(self.mode, rules)) {
-            Ok(_) => Ok(()),
-            Err(need) => self.enforce(state, &[need]),
-        }
-    }
-
-    /// Checks the sender's credential before a read without a value. A dry run reports a refusal only when
-    /// the value is read.
-    pub(crate) fn check(&self, state: &State) -> Result<(), Error> {
-        if self.is_dry_run { Ok(()) } else { self.check_credential(state) }
-    }
-
-    /// Identity of the rights.
-    pub(crate) fn id(&self, state: &State) -> RightsId {
-        let principal = principal(&self.holder).ok();
-        RightsId {
-            rules: principal.map(|principal| RulesAddress(Arc::downgrade(&principal.rules))),
-            is_anonymous: principal.is_some_and(Principal::is_anonymous),
-            settings: state.governance().settings().modify_index,
-            reported: principal.filter(|_| self.is_dry_run).map(|principal| principal.credentials.clone()),
-        }
-    }
-
-    /// Topic of the changes that may alter the sender's rights.
-    pub(crate) fn topic(&self) -> Topic {
-        match principal(&self.holder).map(|principal| principal.credentials.first()) {
-            Ok(Some(CredentialId::Token(accessor))) => Topic::Rights(accessor.clone()),
-            // No token with a secret concerns these senders.
-            Ok(
-                None | Some(CredentialId::User(_) | CredentialId::Grant(_) | CredentialId::Identity { .. }),
-            ) => {
-                static ANONYMOUS_ID: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
-                Topic::Rights(ANONYMOUS_ID.clone())
-            }
-            // Any new token may be the sender's.
-            Err(_) => Topic::Governance,
-        }
-    }
-
-    /// Makes the answer depend on the sender's rights, so that a waiting query ends when they change.
-    pub(crate) fn with_rights<T>(&self, state: &State, mut answer: Answer<T>) -> Answer<T> {
-        if let Ok(principal) = principal(&self.holder) {
-            answer.index = answer.index.max(changed(state, principal));
-        }
-        answer.interest.push(self.topic());
-        answer
-    }
-
-    /// Refuses a credential that isn't valid. Without one, the rules of the anonymous token decide.
-    fn check_credential(&self, state: &State) -> Result<(), Error> {
-        match principal(&self.holder) {
-            Ok(principal) if principal.is_anonymous() => Ok(()),
-            Ok(_) | Err(_) => self.enforce(state, &[]),
-        }
-    }
-
-    fn enforce(&self, state: &State, needs: &[Need]) -> Result<(), Error> {
-        let principal = principal(&self.holder);
-        Ok(self.access.enforce(state, self.dialect, principal, needs)?)
-    }
-}
-
 /// True if the rules allow an access to at least one name.
 fn allows_any(rules: &RuleSet, access: Access) -> bool {
     rules.rules().iter().any(|rule| rule.access.allows(access))
-}
-
-/// Index of the last change of a principal's rights, or of the settings.
-fn changed(state: &State, principal: &Principal) -> Index {
-    let governance = state.governance();
-    let rows = governance.credentials_changed(&principal.credentials, principal.authority.as_ref());
-    rows.unwrap_or_default().max(governance.settings().modify_index)
 }

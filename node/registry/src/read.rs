@@ -279,7 +279,7 @@ impl Cursor<'_> {
             let mut ticket = self.hub.enroll(&self.interest())?;
             let view = View::new(self.hub.newest(), &self.cx, self.access);
             // The same view decides on the rights and on the events, so no change is left out.
-            self.needs.iter().try_for_each(|need| view.require(need.clone()))?;
+            self.needs.iter().try_for_each(|need| view.require_for_lookup(need.clone()))?;
             let batch = view.ask(&self.rest)?.value?;
             if !batch.events.is_empty() {
                 self.rest.from = batch.through.next();

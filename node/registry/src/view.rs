@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Answer, Index, Query, Revision, State, Topic, WallTime,
-    access::{Decision, Need, Secrecy},
+    access::{AccessSettings, Decision, Need, Secrecy},
 };
 
 pub use self::check_secrets::remove_secrets;
@@ -58,7 +58,7 @@ impl View {
             };
             work_left = work_left.checked_sub(work.0)?;
             let mut needs = access::needs(&command, &state).into_iter();
-            if needs.all(|need| self.would_allow(&Need { access: access::Access::Read, ..need })) {
+            if needs.all(|need| self.has_right(&Need { access: access::Access::Read, ..need })) {
                 let requests = vec![Request::internal(command)];
                 state.apply(&Entry { time: state.time(), wall: self.wall(), requests });
             }
@@ -97,6 +97,7 @@ impl View {
             None => Ok(query.ask(&self.state)),
             Some(rights) => rights.ask(query, &self.state),
         })??;
+        self.note_future_refusal(query, &answer.interest);
         if let Some(visit) = query.checks() {
             self.conceal(&mut answer.value, visit);
         }
@@ -104,6 +105,12 @@ impl View {
             self.protect(find(&mut answer.value));
         }
         Ok(answer)
+    }
+
+    fn note_future_refusal<Q: Query>(&self, query: &Q, interest: &[Topic]) {
+        if query.secrecy() == Secrecy::Governed {
+            self.access.note_future_reads(&self.state, (&self.cx).into(), interest);
+        }
     }
 
     /// Answers a query without the value, to see if there is something new.
@@ -134,12 +141,38 @@ impl View {
         Ok(self.access.require(&self.state, (&self.cx).into(), &[need])?)
     }
 
+    /// Checks a need of a lookup, which public discovery may meet.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden).
+    pub fn require_for_lookup(&self, need: Need) -> Result<(), Error> {
+        if self.is_public(&need) { Ok(()) } else { self.require(need) }
+    }
+
+    /// True if public discovery meets a need of the sender.
+    #[doc(hidden)]
+    pub fn is_public(&self, need: &Need) -> bool {
+        self.access.is_public(&self.state, (&self.cx).into(), need)
+    }
+
+    /// True if the cluster has public discovery, and the sender may write at least one service.
+    #[doc(hidden)]
+    pub fn is_service_writer(&self) -> bool {
+        self.access.is_service_writer(&self.state, (&self.cx).into())
+    }
+
+    /// Settings of access control that hold for the clients of this server.
+    #[doc(hidden)]
+    pub fn access_settings(&self) -> AccessSettings {
+        self.access.settings(&self.state)
+    }
+
     /// Checks that the sender has any valid credential, if reads need one.
     ///
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden).
     pub fn require_credential(&self) -> Result<(), Error> {
-        if self.state.governance().settings().content.mode.restricts(Secrecy::Governed) {
+        if self.access_settings().mode.restricts(Secrecy::Governed) {
             self.access.require(&self.state, (&self.cx).into(), &[])?;
         }
         Ok(())
@@ -155,15 +188,20 @@ impl View {
     /// or logged.
     #[doc(hidden)]
     pub fn allows_protected(&self, need: &Need) -> bool {
-        let settings = &self.state.governance().settings().content;
-        !settings.is_enforced() || self.explain(need).allowed
+        !self.access_settings().is_enforced() || self.explain(need).allowed
     }
 
     /// True if a query with this need wouldn't be refused in the present mode. No refusal is logged. A dry run
     /// counts as enforced: it would report the query as a refusal, although the enforced mode never asks it.
     #[doc(hidden)]
     pub fn would_allow(&self, need: &Need) -> bool {
-        !self.state.governance().settings().content.mode.requires(need) || self.explain(need).allowed
+        self.has_right(need) || self.is_public(need)
+    }
+
+    /// The same without public discovery.
+    #[doc(hidden)]
+    pub fn has_right(&self, need: &Need) -> bool {
+        !self.access_settings().mode.requires(need) || self.explain(need).allowed
     }
 
     /// Name of the sender for people. `None` without a valid credential.
@@ -175,8 +213,7 @@ impl View {
     /// Time at which the sender's credential expires. `None` if it doesn't, or if nothing needs one.
     #[doc(hidden)]
     pub fn credential_expiry(&self) -> Option<WallTime> {
-        let settings = &self.state.governance().settings().content;
-        let is_enforced = settings.is_enforced();
+        let is_enforced = self.access_settings().is_enforced();
         is_enforced.then(|| self.access.author(&self.state, (&self.cx).into()).expires)?
     }
 
@@ -292,13 +329,15 @@ impl CheckedReader<'_> {
     /// Adds the sender's rights to them.
     pub fn own_head<Q: Query>(&self, query: &Q, common: Answer<()>) -> Result<Answer<()>, Error> {
         let (Some(rights), view) = (&self.rights, self.view) else {
+            // A shared answer is asked for only once.
+            self.view.note_future_refusal(query, &common.interest);
             return Ok(common);
         };
         let head = rights.with_rights(&view.state, common);
         // A request that would be refused mustn't wait first: it would take the place of another, and learn
         // when the answer changes. Only the first view checks that, so a wake-up costs no answer.
         let will_wait = view.waits_beyond.is_some_and(|floor| head.index <= floor);
-        if will_wait && !view.state.governance().settings().content.dry_run {
+        if will_wait && !view.access_settings().dry_run {
             view.at_source(query, |query| {
                 if query.is_large(&view.state) {
                     rights.refuse_without_rows(query, &view.state)

@@ -31,10 +31,7 @@ pub(crate) mod steward;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, LazyLock, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, LazyLock, OnceLock},
     time::Duration,
 };
 
@@ -83,8 +80,6 @@ pub struct PeerStatus {
     root_key_request: Mutex<Option<RootKeyRequest>>,
     /// Sealing keys of this server. Not set: it has none.
     seal_keys: OnceLock<SealKeysLink>,
-    /// Set once the configured mode no longer keeps this server from taking writes in a lower one.
-    follows_mode: AtomicBool,
     /// Memory of this server.
     memory: Budget,
     /// Limits that the other members have reported last. One that is down keeps its limit.
@@ -171,7 +166,6 @@ impl PeerStatus {
             root_key_file: OnceLock::new(),
             root_key_request: Mutex::default(),
             seal_keys: OnceLock::new(),
-            follows_mode: AtomicBool::new(false),
             memory: Budget::unlimited(),
             peer_memory: Mutex::default(),
             late_requests: Mutex::default(),
@@ -233,16 +227,6 @@ impl PeerStatus {
             link = refused;
             place = &place.get().expect("the place is taken").next;
         }
-    }
-
-    /// Lets this server take writes in whichever mode its cluster is, although it is configured more strictly.
-    pub fn follow_mode(&self) {
-        self.follows_mode.store(true, Ordering::Relaxed);
-    }
-
-    /// True after [`follow_mode`](Self::follow_mode).
-    pub fn follows_mode(&self) -> bool {
-        self.follows_mode.load(Ordering::Relaxed)
     }
 
     /// Sealing keys of this server.

@@ -282,7 +282,7 @@ impl Duties {
             Command::RulesRaise(rules) if view.state.index() == Index(0) => rules,
             _ => 0,
         };
-        let settings = self.governance.first_settings();
+        let settings = self.governance.first_settings(first_level);
         match settings.filter(|settings| first_level >= settings.rules()) {
             Some(settings) => Duty::Begin(vec![command, settings]),
             None => Duty::Propose(command),

@@ -177,7 +177,7 @@ impl NodeRegistry {
             metrics,
         } = parts;
         let node = settings.identity.node;
-        let access = Arc::new(AccessControl::new(
+        let access = AccessControl::new(
             settings.datacenter.clone(),
             CLOCK_SKEW,
             {
@@ -185,7 +185,8 @@ impl NodeRegistry {
                 move || clock.wall()
             },
             Arc::new(RefusalLog::new(metrics.clone(), clock.clone())),
-        ));
+        );
+        let access = Arc::new(access.enforcing(settings.policy.governance.least_settings()));
         let request_bytes_max = settings.entry_bytes_max - ENTRY_OVERHEAD;
         let intake = Intake::new();
         let submitter = Submitter {
@@ -429,11 +430,11 @@ impl Registry for NodeRegistry {
         let name = command.name();
         let began = self.clock.monotonic();
         let result = async {
-            self.check_mode_matches_config(cx, rights::is_governance(&command)).await?;
             self.check_lowering(&command)?;
             // The leader checks the command again. Here an invalid one costs no call, and needs no leader.
             self.hub.newest().check_proposal(&command)?;
             self.prepare(cx).await;
+            self.check_own_mode(cx, Write::Command(&command)).await?;
             if let Some(applied) = self.try_renewal(cx, &command).await? {
                 return Ok(applied);
             }
@@ -449,8 +450,8 @@ impl Registry for NodeRegistry {
     async fn renew(&self, cx: &Context, renewal: Renewal) -> Result<Renewed, Error> {
         let began = self.clock.monotonic();
         let result = async {
-            self.check_mode_matches_config(cx, false).await?;
             self.prepare(cx).await;
+            self.check_own_mode(cx, Write::Renewal(&renewal)).await?;
             self.submit_renewal(cx, renewal).await
         }
         .await;

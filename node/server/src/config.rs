@@ -52,7 +52,7 @@ pub use self::{
     dns::{DnsConfig, Recursor, ServiceTtl},
     etcd::EtcdConfig,
     file::is_pipe,
-    governance::{GovernanceConfig, Secret},
+    governance::{GovernanceConfig, ModeSource, Secret},
     options::Options,
     tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls, TlsVersion},
     values::{Founder, HostPort, Listen, LogFormat, LogLevel, OrAlways, OrOff, Span},
@@ -314,7 +314,7 @@ impl Config {
         identity: Option<ServerIdentity>,
     ) -> Result<Self, ConfigError> {
         let options = options.with_address_lists();
-        let given_engine = options.log_engine;
+        let (given_engine, is_mode_given) = (options.log_engine, options.governance.is_some());
         let options = match &identity {
             Some(identity) => {
                 identity.complete(options).map_err(|error| invalid("--data-dir", error.to_string()))?
@@ -326,8 +326,8 @@ impl Config {
         let name = name(&options)?;
         let founders = founders(&name, options.initial_cluster.as_deref())?;
         let join = options.join.clone().unwrap_or_default();
-        let governance = GovernanceConfig::resolve(mode, &options)?;
         let backups = Backups::resolve(&options, identity.is_some())?;
+        let governance = GovernanceConfig::resolve(mode, &options, is_mode_given, identity.as_ref())?;
         let replace = replace(&name, &join, options.replace.as_deref())?;
         let datacenter = datacenter(&options)?;
         let peer_tls = tls::peers(&options, &datacenter)?;

@@ -170,10 +170,6 @@ impl ServerIdentity {
         self.directory.path().join("founding-invitation")
     }
 
-    fn mode_reached_file(&self) -> PathBuf {
-        self.directory.path().join("mode-reached")
-    }
-
     fn authority_file(&self) -> PathBuf {
         self.directory.path().join("authority.json")
     }

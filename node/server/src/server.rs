@@ -35,6 +35,7 @@ mod listen;
 mod login;
 mod memory;
 mod metrics_port;
+mod mode;
 mod node_meta;
 mod ops;
 mod paced;
@@ -60,7 +61,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
-use spine_core::{Dialect, State, access::AccessSettings};
+use spine_core::{Dialect, access::AccessSettings};
 use spine_proto::v1;
 use spine_registry::memory::Budget;
 use spine_registry::{Context, Registry};
@@ -68,7 +69,6 @@ pub use spine_replica::tls::TlsError;
 use spine_replica::{
     Node, Task, World,
     internal::MainRuntime,
-    leader::ConfiguredGovernance,
     probe::{Guard, NetProber, Probes},
     startup::{StartError, WaitStatus, data_directory::RESTORING},
 };
@@ -225,6 +225,7 @@ pub struct Server {
     /// Data directory of a `dev` server. It is removed when the server has stopped.
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
+    _recording_mode: Task,
     _keeping_meta: Task,
     _watching_hosts: Task,
     _importing: Task,
@@ -358,9 +359,6 @@ impl Server {
         }
         let node =
             Node::start_with_memory(settings, memory, world.clone(), metrics.clone(), &wait_status).await?;
-        if config.governance.follows_cluster {
-            node.condition().follow_mode();
-        }
         identity.enrollment.set_member();
         node.condition().set_seal_keys(seal_keys);
         let registry = node.registry();
@@ -374,9 +372,8 @@ impl Server {
             () = identity.record(&node, &wait_status) => {}
             reason = node.fatal() => return Err(ServeError::Fatal(reason)),
         }
-        if !node.condition().follows_mode() {
-            report_mode(governance, config.identity.is_some(), &registry.hub().newest());
-        }
+        mode::report(governance, &registry.hub().newest());
+        let recording_mode = Task::spawn(mode::record_choice(governance, registry.clone()));
         let replacing_root = Task::spawn(ca::replace_root(registry.clone(), world.clone()));
 
         let login_client = LoginClient::new(world.clone(), config.governance.kubernetes_token_file.clone());
@@ -431,6 +428,7 @@ impl Server {
             stop_within: config.stop_within,
             temporary,
             _replacing_root: replacing_root,
+            _recording_mode: recording_mode,
             _keeping_meta: keeping_meta,
             _watching_hosts: Task::spawn(agents.watch(registry.clone())),
             _importing: Task::spawn(spine_link::import(registry)),
@@ -505,10 +503,10 @@ impl Server {
         self.reload_certificate(config)
     }
 
-    /// Requests that need a credential in the cluster.
+    /// Requests that need a credential at this server.
     pub fn governance(&self) -> AccessSettings {
-        let state = self.node.registry().hub().newest();
-        state.governance().settings().content.clone()
+        let registry = self.node.registry();
+        registry.access().settings(&registry.hub().newest())
     }
 
     /// Registry of this server.
@@ -667,25 +665,6 @@ async fn wait_until_ready(
                 "not ready yet: {}", wait_status.now().unwrap_or_default()
             );
         }
-    }
-}
-
-/// Logs a difference between the mode that this server is configured with and that of its cluster. An identity
-/// stores the mode in which it began, so a stricter one is nothing to report.
-fn report_mode(configured: ConfiguredGovernance, has_identity: bool, state: &State) {
-    if state.index().0 == 0 {
-        // The first entry of a new cluster sets its mode, and isn't applied yet.
-        return;
-    }
-    let in_force = &state.governance().settings().content;
-    if let Some(objection) = configured.objection(state) {
-        tracing::error!("writes of clients are refused: {objection}");
-    } else if configured.is_laxer_than(in_force) && !has_identity {
-        tracing::warn!(
-            "the cluster is in the mode {}, which holds here too, although --governance says {}",
-            in_force.mode.as_str(),
-            configured.mode.as_str()
-        );
     }
 }
 

@@ -101,6 +101,9 @@ fn described(governed: &AccessSettings) -> &'static str {
         access::Mode::Open => "open: everybody who reaches a port may do everything",
         _ if governed.dry_run => "dry run: refusals are only counted and logged",
         access::Mode::Writes => "writes: every write needs a credential",
+        access::Mode::All if governed.public_discovery => {
+            "all --keep-discovery: everybody finds services, and all else needs a credential"
+        }
         access::Mode::All => "all: every request needs a credential",
     }
 }

@@ -5,7 +5,7 @@
 use std::{fs, net::Ipv4Addr};
 
 use spine_fixtures::cluster::own_host;
-use spine_testbed::{process::Process, server::is_ready, wait};
+use spine_testbed::{http, process::Process, server::is_ready, wait};
 
 use crate::support::user::{PATIENCE, SPINE, Server, User};
 
@@ -343,6 +343,31 @@ fn an_open_cluster_switches_server_by_server_and_takes_writes_throughout() {
     servers[1] = start(1, "init".to_owned());
     until_ready(&mut servers[1], hosts[1]);
     assert!(!servers[1].output().contains("lacks the cluster's CA"));
+}
+
+#[test]
+fn a_new_cluster_shows_services_and_no_keys_and_a_stricter_server_shows_neither() {
+    let user = User::new();
+    let server = user.founds();
+    let host = server.host;
+    let get = |path| http::get((host, 8500).into(), path, PATIENCE).unwrap();
+    assert!(user.succeeds("governance").out.contains("all --keep-discovery"));
+    user.succeeds("kv put pay/password secret");
+    assert!(get("/v1/catalog/nodes").text().contains("n1"));
+    assert!(get("/v1/kv/pay/?recurse").text().contains("Keys need a right"));
+    stop(server);
+
+    let server = user.start(host, "serve --data-dir data --governance all");
+    assert_eq!(get("/v1/catalog/nodes").text().trim(), "[]");
+    user.succeeds("kv put pay/password new");
+    user.fails("governance mode writes --yes", 4, "n1 (--governance all)");
+    stop(server);
+
+    // The mode with which `init` has founded the cluster binds no later start.
+    let server = user.start(host, "serve --data-dir data");
+    user.succeeds("governance mode writes --yes");
+    assert_eq!(get("/v1/kv/pay/password?raw").text(), "new");
+    stop(server);
 }
 
 #[test]

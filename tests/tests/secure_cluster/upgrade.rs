@@ -29,6 +29,45 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
     });
 }
 
+#[test]
+fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen() {
+    let release = release::named("0.7.0");
+    release.binary();
+    let test = "upgrade::the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen";
+    namespace::sealed(test, || {
+        let mut site = Site::new();
+        let read = "curl -f localhost:8500/v1/kv/app/color";
+        let choices = [("", "true"), ("", "spine governance mode writes"), ("--governance writes", "true")];
+        for (server, (option, command)) in SERVERS.into_iter().zip(choices) {
+            downgrade(&mut site, server, &release);
+            site.found(server, "");
+            site.must(server, "spine kv put app/color blue");
+            site.stop(server);
+            upgrade(&mut site, server);
+            site.start(server, &format!("spine serve --data-dir /var/lib/spine {option}"));
+            site.until_logged(server, "· ready");
+            site.must(server, read);
+            site.must(server, command);
+            let is_chosen = (option, command) != choices[0];
+            if is_chosen {
+                site.until_printed(server, "spine policy list", "keep-mode-writes");
+            }
+            let status = site.must(server, "spine upgrade status");
+            let reader =
+                r#"a client without a valid credential at 127.0.0.1, which may not read key "app/color""#;
+            assert_eq!(
+                [status.contains("keys need a right"), status.contains(reader)],
+                [!is_chosen; 2],
+                "{status}"
+            );
+
+            site.until_printed(server, "spine upgrade finalize", "are in force");
+            assert_eq!(site.run(server, read).1, if is_chosen { 0 } else { 22 });
+            site.says(0, server, "curl -f localhost:8500/v1/catalog/nodes", server);
+        }
+    });
+}
+
 /// Release 0.5.0 has another kind of recovery file. CI leaves this out, because each release takes minutes to
 /// build.
 #[test]

@@ -19,6 +19,9 @@ use crate::{catalog::Catalog, limits::AGENT_KNOWN_RIGHTS_MAX, tokens::TokenHash}
 pub(crate) struct KnownRights {
     /// `None` until a server has said it.
     pub(crate) mode: Option<Mode>,
+    /// True if the mode `all` shows every service and node to everybody.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) public_discovery: bool,
     pub(crate) datacenter: Option<Arc<str>>,
     /// Rights that release 0.5.0 has concluded from any success. They allow nothing: see
     /// [`Self::keep_proven`].

@@ -11,7 +11,7 @@ use spine_client::{
 };
 use spine_core::{
     WallTime,
-    access::{ANONYMOUS, Access, Mode, Resource},
+    access::{ANONYMOUS, Access, Mode, Need, PublicDiscovery, Resource, RuleSet},
 };
 use spine_grant::GrantToken;
 
@@ -123,16 +123,44 @@ impl Can {
         let missing = || Failure::NotFound("there is no such token, policy or role".to_owned());
         let v1::ExplainResponse { allowed, code, explanation, rule } = decision.ok_or_else(missing)?;
         let mut decision = Decision { allowed, code, reason: explanation, rule, policies };
-        if !allowed
-            && !self.by_rules
-            && let Some(waiver) = waiver(&client.governance.status().await?, access, resource)
-        {
-            writeln!(streams.err, "warning: the mode all would refuse this; --by-rules gives its answer")?;
-            decision.allowed = true;
-            decision.reason = format!("{waiver}; otherwise {}", decision.reason);
+        if !allowed && !self.by_rules {
+            let status = client.governance.status().await?;
+            if let Some(waiver) = waiver(&status, access, resource) {
+                writeln!(
+                    streams.err,
+                    "warning: the mode all would refuse this; --by-rules gives its answer"
+                )?;
+                decision.allowed = true;
+                decision.reason = format!("{waiver}; otherwise {}", decision.reason);
+            } else if status.public_discovery()
+                && !decision.rule.starts_with(Access::Deny.as_str())
+                && self.is_public(&client, access, resource).await
+            {
+                decision.allowed = true;
+                decision.reason = format!("public discovery shows this; otherwise {}", decision.reason);
+            }
         }
         print_report(streams, self.printing.output, &decision)?;
         verdict(decision.allowed)
+    }
+
+    /// True if public discovery allows the access, and no rule of the anonymous token hides the name.
+    async fn is_public(&self, client: &Client, access: Access, resource: Resource) -> bool {
+        let (name, none) = (self.name.as_deref().unwrap_or_default(), RuleSet::default());
+        if !(PublicDiscovery { anonymous: &none, own: None }).meets(&Need::named(access, resource, name)) {
+            return false;
+        }
+        let question = v1::ExplainRequest {
+            access: self.access.clone(),
+            resource: self.resource.clone(),
+            name: name.to_owned().into(),
+        };
+        let holder = Some(Holder::Token(ANONYMOUS.to_owned()));
+        let answer =
+            client.governance.explain_for(v1::ExplainForRequest { holder, question: Some(question) }).await;
+        // Only those who may read the tokens learn of that rule.
+        let rule = answer.ok().and_then(|answer| answer.decision).unwrap_or_default().rule;
+        !rule.starts_with(Access::Deny.as_str())
     }
 
     /// Asks what the rules of the credential say, whatever the mode is.

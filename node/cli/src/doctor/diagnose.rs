@@ -83,6 +83,15 @@ pub(crate) fn memory_warnings(facts: &ClusterFacts) -> Vec<String> {
     problems.map(line).collect()
 }
 
+/// Readers that any server expects public discovery to refuse. `None` if no server awaits it.
+pub(crate) fn future_refusals(facts: &ClusterFacts) -> Option<Vec<String>> {
+    let mut awaiting = facts.reached().filter(|(_, it)| it.answer.awaits_public_discovery).peekable();
+    awaiting.peek()?;
+    let readers: std::collections::BTreeSet<_> =
+        awaiting.flat_map(|(_, it)| &it.answer.future_refusals).collect();
+    Some(readers.into_iter().cloned().collect())
+}
+
 impl ClusterFacts {
     /// Members that returned a diagnosis, with their names.
     fn reached(&self) -> impl Iterator<Item = (&str, &Diagnosis)> + Clone {

@@ -7,66 +7,72 @@ use spine_client::{
     Client, Error,
     proto::{self as v1, GovernanceMode},
 };
-use spine_core::access::ANONYMOUS;
-use spine_model::objects::{Link, Token};
+use spine_core::access::{ANONYMOUS, AccessSettings, Mode};
 use spine_replica::world::clock::{Clock, OsClock};
 
-use crate::{Connection, exit::Failure, items::stored};
+use crate::{Connection, exit::Failure};
 
 /// Time for which writes without a credential are looked for, in milliseconds.
 const RECENT_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Number of addresses or calls that are named.
 const NAMED_MAX: usize = 10;
-/// Policy that keeps discovery open.
-const DISCOVERY: &str = "anonymous-discovery";
 
-/// True if a server takes writes in a mode.
-pub(crate) fn takes_writes(server: &v1::DiagnoseResponse, mode: GovernanceMode) -> bool {
-    match server.least_mode.as_str() {
-        "all" => mode == GovernanceMode::All,
-        "writes" => matches!(mode, GovernanceMode::Writes | GovernanceMode::All),
-        _ => true,
-    }
+/// Settings that a cluster enforces. A dry run enforces none.
+pub(crate) fn enforced(status: &v1::GovernanceStatusResponse) -> AccessSettings {
+    let mode = match status.mode() {
+        _ if status.dry_run => Mode::Open,
+        GovernanceMode::Open | GovernanceMode::Unspecified => Mode::Open,
+        GovernanceMode::Writes => Mode::Writes,
+        GovernanceMode::All => Mode::All,
+    };
+    settings(mode, status.public_discovery())
 }
 
-/// Refuses a mode in which a server would take no writes. The server that gets the change knows only its own setting.
-/// Returns a warning if some servers don't tell theirs.
+pub(super) fn settings(mode: Mode, public_discovery: bool) -> AccessSettings {
+    let mut settings = AccessSettings::default();
+    (settings.mode, settings.public_discovery) = (mode, public_discovery);
+    settings
+}
+
+/// True if a server's --governance is stricter than these settings.
+pub(crate) fn is_stricter(server: &v1::DiagnoseResponse, than: &AccessSettings) -> bool {
+    settings(Mode::parse(&server.least_mode).unwrap_or_default(), false).is_stricter_than(than)
+}
+
+/// Refuses a lower mode than a server enforces. The server that gets the change knows only its own option.
 pub(super) async fn check_servers(
     connection: &Connection,
     client: &Client,
-    mode: GovernanceMode,
-) -> Result<Option<String>, Failure> {
+    to: &AccessSettings,
+) -> Result<(), Failure> {
     let ask = async |member: &v1::Member| {
         connection.member(client, &member.name, &member.grpc_address).diagnose().await
     };
     let members = client.members.list().await.unwrap_or_default();
     let answers = join_all(members.iter().map(ask)).await;
-    let stricter = answers.iter().flatten().filter(|server| !takes_writes(server, mode));
+    let stricter = answers.iter().flatten().filter(|server| is_stricter(server, to));
     let stricter: Vec<_> =
         stricter.map(|server| format!("{} (--governance {})", server.name, server.least_mode)).collect();
     if stricter.is_empty() {
-        let untold = members
-            .iter()
-            .zip(&answers)
-            .filter(|(_, it)| !it.as_ref().is_ok_and(|it| !it.least_mode.is_empty()));
-        return Ok(some_of(&untold.map(|(member, _)| member.name.clone()).collect::<Vec<_>>()).map(|servers| {
-            format!("these servers take no writes in that mode if they run with a stricter --governance: {servers}")
-        }));
+        return Ok(());
     }
     Err(Failure::GuardFailed(format!(
-        "these servers would take no writes in that mode: {}; first restart them with the lower --governance",
+        "these servers would go on enforcing a stricter mode: {}; first restart them without that option",
         stricter.join(", ")
     )))
 }
 
 /// Names what works in the mode `from`, and would stop in the mode `to`. What can't be looked at is named as such.
-pub(super) async fn what_stops(client: &Client, from: GovernanceMode, to: GovernanceMode) -> Vec<String> {
+pub(super) async fn what_stops(client: &Client, from: &AccessSettings, to: &AccessSettings) -> Vec<String> {
     let mut found = Vec::new();
-    if from == GovernanceMode::Open && to != GovernanceMode::Open {
+    if from.mode == Mode::Open && to.mode != Mode::Open {
         found.push(("writers without a credential", anonymous_writers(client).await));
         found.push(("calls in the mesh", mesh_calls(client).await));
     }
-    if from != GovernanceMode::All && to == GovernanceMode::All {
+    if from.mode != Mode::All && to.mode == Mode::All {
+        found.push(("keys", Ok(vec!["reads of keys without a credential will be refused".to_owned()])));
+    }
+    if to.mode == Mode::All && !to.public_discovery && to.is_stricter_than(from) {
         found.push(("discovery", discovery(client).await));
         found.push(("linked clusters", importers(client).await));
     }
@@ -154,7 +160,7 @@ async fn mesh_calls(client: &Client) -> Result<Vec<String>, Error> {
 }
 
 async fn discovery(client: &Client) -> Result<Vec<String>, Error> {
-    let mut lines = vec!["reads of keys without a credential will be refused".to_owned()];
+    let mut lines = Vec::new();
     let may_read = async |resource: &str| {
         let question =
             v1::ExplainRequest { access: "read".into(), resource: resource.into(), name: "any".into() };
@@ -171,33 +177,6 @@ async fn discovery(client: &Client) -> Result<Vec<String>, Error> {
         );
     }
     Ok(lines)
-}
-
-/// Lets clients without a credential find services. They keep the rights that they have.
-pub(super) async fn keep_discovery(client: &Client) -> Result<(), Failure> {
-    let rules = "service_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\nquery_prefix \"\" { policy = \"read\" }\n";
-    let put = async |kind: v1::ObjectKind, json: serde_json::Value, expected_index| {
-        let request = v1::PutObjectRequest {
-            kind: kind.into(),
-            json: json.to_string(),
-            expected_index,
-            ..Default::default()
-        };
-        client.objects().put(request).await
-    };
-    // One that exists is its operator's.
-    put(v1::ObjectKind::Policy, serde_json::json!({ "Name": DISCOVERY, "Rules": rules }), Some(0)).await?;
-    let present = client.objects().get(v1::ObjectKind::Token, ANONYMOUS).await?.unwrap_or_default();
-    let mut token = stored::<Token>(&present).unwrap_or_default().object;
-    if token.policies.iter().all(|link| link.name != DISCOVERY) {
-        token.policies.push(Link::named(DISCOVERY));
-        if put(v1::ObjectKind::Token, serde_json::json!(token), Some(present.modify_index)).await?.conflict {
-            return Err(Failure::GuardFailed(
-                "somebody else has just changed the anonymous token; run this again".into(),
-            ));
-        }
-    }
-    Ok(())
 }
 
 fn some_of(names: &[String]) -> Option<String> {

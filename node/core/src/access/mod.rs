@@ -20,6 +20,7 @@ mod authorizer;
 mod ceiling;
 mod consul;
 mod decision;
+mod discovery;
 mod etcd;
 mod governance;
 mod login;
@@ -50,6 +51,7 @@ pub use self::{
         Role, SecretHash, ServiceIdentity, Token, builtin_policies, read_only_rules,
     },
     decision::{Decision, Reason, Refusal},
+    discovery::PublicDiscovery,
     etcd::{AuthChange, Permission, PermissionKind, ROOT, RoleChange, User, UserChange, UserLogin, UserRole},
     governance::{Creator, Governance, GovernanceRow, GovernanceTable},
     login::{

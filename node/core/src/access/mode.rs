@@ -58,6 +58,9 @@ impl Mode {
 pub enum Secrecy {
     /// Everybody may read it, also with a credential that isn't valid.
     Public,
+    /// Reading it needs rights in the mode `all`, except for the rows that [public discovery](super::PublicDiscovery)
+    /// shows. That treats a credential which isn't valid like none.
+    Discovery,
     /// Reading it needs rights in the mode `all`.
     Governed,
     /// Reading it needs rights in the modes `writes` and `all`, because it contains secrets or credentials.
@@ -69,7 +72,7 @@ impl Mode {
     pub const fn restricts(self, secrecy: Secrecy) -> bool {
         match secrecy {
             Secrecy::Public => false,
-            Secrecy::Governed => matches!(self, Self::All),
+            Secrecy::Discovery | Secrecy::Governed => matches!(self, Self::All),
             Secrecy::Secret => !matches!(self, Self::Open),
         }
     }
@@ -97,6 +100,8 @@ tagged_fields! {
         /// Time from which grants are accepted. Those that were issued before are refused. 0 means that all
         /// are accepted.
         grants_accepted_from: WallTime => GrantsAcceptedFrom,
+        /// True if the mode `all` has [public discovery](super::PublicDiscovery). Since level 11.
+        public_discovery: bool => PublicDiscovery,
     }
 }
 
@@ -110,5 +115,36 @@ impl AccessSettings {
     /// True if requests without their rights are refused.
     pub fn is_enforced(&self) -> bool {
         self.mode != Mode::Open && !self.dry_run
+    }
+
+    /// True if everybody may find services, and other reads need a right.
+    pub fn has_public_discovery(&self) -> bool {
+        self.mode == Mode::All && self.public_discovery
+    }
+
+    /// Mode as `spine governance mode` takes it.
+    pub fn mode_words(&self) -> &'static str {
+        if self.has_public_discovery() { "all --keep-discovery" } else { self.mode.as_str() }
+    }
+
+    /// True if these settings refuse requests that `other` allows. A dry run refuses none.
+    pub fn is_stricter_than(&self, other: &Self) -> bool {
+        let strictness = |settings: &Self| match settings.mode {
+            _ if settings.dry_run => 0,
+            Mode::Open => 0,
+            Mode::Writes => 1,
+            Mode::All if settings.public_discovery => 2,
+            Mode::All => 3,
+        };
+        strictness(self) > strictness(other)
+    }
+
+    /// These settings, with the mode of `least` if that is stricter.
+    #[must_use]
+    pub fn at_least(&self, least: &Self) -> Self {
+        if !least.is_stricter_than(self) {
+            return self.clone();
+        }
+        Self { mode: least.mode, public_discovery: least.public_discovery, dry_run: false, ..self.clone() }
     }
 }

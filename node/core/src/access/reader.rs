@@ -2,11 +2,12 @@
 
 use std::cell::Cell;
 
-use super::{Access, Mode, Need, Resource, RuleSet};
+use super::{Access, Mode, NamePattern, Need, PublicDiscovery, Resource, RuleSet, Secrecy};
 use crate::{
     catalog::{Instance, Node},
     health::Check,
     id::{Key, NodeName, ServiceName},
+    kv::KeyRange,
 };
 
 /// Reader of an answer. [`Query::restrict`](crate::Query::restrict) asks it about each row.
@@ -15,6 +16,10 @@ pub struct Reader<'a> {
     mode: Mode,
     /// Rules of the reader's credential. `None` if the credential isn't valid.
     rules: Option<&'a RuleSet>,
+    /// True if the cluster has public discovery, whichever answer this is.
+    has_public_discovery: bool,
+    /// Rules of the anonymous token, if public discovery applies to this answer.
+    anonymous: Option<&'a RuleSet>,
     has_hidden: Cell<bool>,
 }
 
@@ -22,7 +27,19 @@ impl<'a> Reader<'a> {
     /// Creates a reader with the rules of a credential. Without rules it may read only what the mode leaves
     /// open.
     pub fn new(mode: Mode, rules: Option<&'a RuleSet>) -> Self {
-        Self { mode, rules, has_hidden: Cell::new(false) }
+        Self { mode, rules, has_public_discovery: false, anonymous: None, has_hidden: Cell::new(false) }
+    }
+
+    /// Makes it a reader in a cluster with public discovery, of an answer with this secrecy. `anonymous` are the rules
+    /// of the anonymous token.
+    #[must_use]
+    pub fn with_public_discovery(self, anonymous: &'a RuleSet, secrecy: Secrecy) -> Self {
+        let anonymous = (secrecy == Secrecy::Discovery).then_some(anonymous);
+        Self { has_public_discovery: true, anonymous, ..self }
+    }
+
+    fn public(&self) -> Option<PublicDiscovery<'a>> {
+        self.anonymous.map(|anonymous| PublicDiscovery { anonymous, own: self.rules })
     }
 
     /// True if rows were left out of the answer.
@@ -42,11 +59,12 @@ impl<'a> Reader<'a> {
     pub fn may_read(&self, resource: Resource, name: &[u8]) -> bool {
         !self.mode.governs(Access::Read, resource)
             || self.rules.is_some_and(|rules| rules.allows(Access::Read, resource, name))
+            || self.public().is_some_and(|public| public.shows(resource, name))
     }
 
     /// Reads with the rules of another credential. Notes if rows are left out.
     pub(crate) fn with_rules_of<T>(&self, rules: Option<&RuleSet>, read: impl FnOnce(&Reader<'_>) -> T) -> T {
-        let reader = Reader::new(self.mode, rules);
+        let reader = Reader { rules, has_hidden: Cell::new(false), ..*self };
         let value = read(&reader);
         self.sees(!reader.has_hidden());
         value
@@ -57,11 +75,60 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// The need, if it isn't met.
     pub fn require(&self, need: Need) -> Result<(), Need> {
+        if self.public().is_some_and(|public| public.meets(&need)) {
+            Ok(())
+        } else {
+            self.require_right(need)
+        }
+    }
+
+    /// Checks a need that public discovery doesn't meet.
+    pub(crate) fn require_right(&self, need: Need) -> Result<(), Need> {
         if !self.mode.requires(&need) || self.rules.is_some_and(|rules| rules.evaluate(&need).allowed) {
             Ok(())
         } else {
             Err(need)
         }
+    }
+
+    /// Checks the right to a config entry that every proxy needs. Any credential with a rule has it. Without public
+    /// discovery, everybody has.
+    pub(crate) fn require_any_right(&self) -> Result<(), Need> {
+        let has_rules =
+            self.rules.is_some_and(|rules| rules.rules().iter().any(|rule| rule.access != Access::Deny));
+        if has_rules || !self.has_public_discovery {
+            return Ok(());
+        }
+        Err(Need::unnamed(Access::Read, Resource::Mesh))
+    }
+
+    /// Under public discovery, refuses a list of keys that is empty because of the reader's rights. A program would
+    /// take it for the truth, and run on without its settings.
+    ///
+    /// A folder without any key stays an empty list: programs try several, and have rights only to those in use. Other
+    /// intervals are refused even then, or their refusals would spell out the names of keys, byte by byte.
+    pub(crate) fn check_empty_list(&self, range: &KeyRange) -> Result<(), Need> {
+        if !self.has_public_discovery {
+            return Ok(());
+        }
+        let need = Need::keys(Access::Read, range);
+        let is_folder = matches!(&need.names, NamePattern::Prefix(prefix) if prefix.last().is_none_or(|last| *last == b'/'));
+        let may_read_some =
+            self.anonymous.is_some() || self.rules.is_some_and(|rules| rules.allows_any(&need));
+        if !self.has_hidden() && (is_folder || may_read_some) { Ok(()) } else { Err(need) }
+    }
+
+    /// True if the reader may see the whole output of a check on a node, or of one of its services.
+    pub(crate) fn may_read_output(&self, node: &NodeName, service: Option<&ServiceName>) -> bool {
+        let may = |access, resource, name: &str| {
+            self.rules.is_some_and(|rules| rules.allows(access, resource, name.as_bytes()))
+        };
+        !self.has_public_discovery
+            || may(Access::Read, Resource::Operator, "")
+            || match service {
+                Some(service) => may(Access::Write, Resource::Service, service.as_str()),
+                None => may(Access::Write, Resource::Node, node.as_str()),
+            }
     }
 
     pub(crate) fn may_read_key(&self, key: &Key) -> bool {

@@ -94,6 +94,29 @@ impl RuleSet {
         })
     }
 
+    /// True if at least one of the needed names is allowed.
+    pub fn allows_any(&self, need: &Need) -> bool {
+        self.deciders(need).any(|rule| rule.access.allows(need.access))
+    }
+
+    /// True if a rule `deny` decides about one of the needed names.
+    pub(super) fn denies_any(&self, need: &Need) -> bool {
+        self.deciders(need).any(|rule| rule.access == Access::Deny)
+    }
+
+    /// True if a rule `deny` decides about reading one item. Copies nothing.
+    pub(super) fn denies(&self, resource: Resource, name: &[u8]) -> bool {
+        let step = steps::find(&self.steps, resource, name).map(|position| &self.steps[position]);
+        let rule = step.and_then(|step| step.decider(Access::Read));
+        rule.is_some_and(|position| self.rules[position].access == Access::Deny)
+    }
+
+    /// Rules that decide about the needed names.
+    fn deciders(&self, need: &Need) -> impl Iterator<Item = &Rule> {
+        let (steps, access) = (&self.steps[self.steps_of(need)], need.access);
+        steps.iter().filter_map(move |step| step.decider(access)).map(|position| &self.rules[position])
+    }
+
     /// Interval in which every name is allowed and which contains the needed names. `None` if the need isn't
     /// met.
     pub fn authorized(&self, need: &Need) -> Option<AuthorizedRange> {

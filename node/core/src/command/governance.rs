@@ -223,6 +223,7 @@ impl GovernanceChange {
         };
         match self {
             Self::Auth(_) => Feature::Etcd,
+            Self::SetSettings(settings) if settings.public_discovery => Feature::PublicDiscovery,
             Self::SetAuthMethod(method) if method.kind == crate::access::AuthMethodKind::Oidc => {
                 Feature::BrowserLogins
             }

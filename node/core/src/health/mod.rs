@@ -11,7 +11,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use self::{aggregate::worst, assign::ranking, secrets::without_password, threshold::Counter};
+pub(crate) use self::secrets::public_output;
+pub use self::{
+    aggregate::worst,
+    assign::ranking,
+    secrets::{BEFORE_BODY, without_password},
+    threshold::Counter,
+};
 pub(crate) use self::{
     failures::{CheckFailure, CheckFailures},
     update::cut,

@@ -1,10 +1,16 @@
 //! Secrets in the definition of a check: the headers and the body of an HTTP probe, and the password in its
-//! URL.
+//! URL. Public discovery also hides its details: the query of the URL, the definition for an external monitor, and all
+//! that the monitored program has put into the output.
 
 use std::{borrow::Cow, ops::Range};
 
-use super::Check;
-use crate::command::CheckKind;
+use super::{Check, HOST_CONTACT, NO_RESPONSE, TTL_EXPIRED};
+use crate::{command::CheckKind, id::CheckId};
+
+/// Text between the status and the body of a response, in the output of an HTTP probe.
+pub const BEFORE_BODY: &str = " Output: ";
+/// Beginnings of the outputs that probes make.
+const PROBE_OUTPUTS: [&str; 5] = ["HTTP ", "TCP connect ", "gRPC check ", "Critical from ", NO_RESPONSE];
 
 impl Check {
     /// True if the definition may hold a secret. That of an external monitor is a JSON object, which the core
@@ -20,6 +26,38 @@ impl Check {
             }
             CheckKind::Ttl(_) | CheckKind::Tcp(_) | CheckKind::Grpc(_) => false,
         }
+    }
+
+    /// True if [`remove_details`](Self::remove_details) would change the check.
+    pub fn has_details(&self) -> bool {
+        public_output(&self.definition.id, &self.output) != &*self.output
+            || !self.details.monitor.is_empty()
+            || matches!(&self.definition.kind, CheckKind::Http(probe) if probe.url.contains('?'))
+    }
+
+    /// Leaves out the details that public discovery doesn't show.
+    pub fn remove_details(&mut self) {
+        self.output = public_output(&self.definition.id, &self.output).into();
+        self.details.monitor = "".into();
+        if let CheckKind::Http(probe) = &mut self.definition.kind
+            && let Some((path, _query)) = probe.url.split_once('?')
+        {
+            probe.url = format!("{path}?...").into();
+        }
+    }
+}
+
+/// Part of a check's output that Spine itself has written. A probe's output ends before a query or a body.
+pub(crate) fn public_output<'a>(id: &CheckId, output: &'a str) -> &'a str {
+    if output.is_empty() || id.is_maintenance() || ["serfHealth", HOST_CONTACT].contains(&id.as_str()) {
+        output
+    } else if output.starts_with(TTL_EXPIRED) {
+        TTL_EXPIRED
+    } else if PROBE_OUTPUTS.iter().any(|start| output.starts_with(start)) {
+        let ends = [output.find('?'), output.find(BEFORE_BODY)];
+        &output[..ends.into_iter().flatten().min().unwrap_or(output.len())]
+    } else {
+        "<hidden>"
     }
 }
 
@@ -55,6 +93,26 @@ fn password(url: &str) -> Option<Range<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_public_output_has_no_text_of_the_monitored_program() {
+        for (id, output, expected) in [
+            ("web", "HTTP GET http://h/up: 500 Oops Output: password", "HTTP GET http://h/up: 500 Oops"),
+            ("web", "HTTP GET http://h/up?key=k: 200 OK Output: fine", "HTTP GET http://h/up"),
+            (
+                "web",
+                "Critical from a and from b.\na: HTTP GET h: 500 Output: x\nb: …",
+                "Critical from a and from b.\na: HTTP GET h: 500",
+            ),
+            ("web", "TCP connect h:1: refused", "TCP connect h:1: refused"),
+            ("web", "TTL expired (last output before timeout follows): note", "TTL expired"),
+            ("web", "what a script has printed", "<hidden>"),
+            ("web", "", ""),
+            ("serfHealth", "Agent alive and reachable", "Agent alive and reachable"),
+        ] {
+            assert_eq!(public_output(&CheckId::parse(id).unwrap(), output), expected);
+        }
+    }
 
     #[test]
     fn only_the_password_of_a_url_is_replaced() {

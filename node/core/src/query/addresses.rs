@@ -4,7 +4,7 @@ use core::net::IpAddr;
 
 use super::{Answer, CopyQuery, Query};
 use crate::{
-    access::{Need, Reader},
+    access::{Need, Reader, Secrecy},
     event::Topic,
     id::{NodeName, ServiceName},
     state::State,
@@ -50,6 +50,10 @@ impl Query for AddressHolders {
         });
         Ok(holders)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// True if it is certain that all instances of a service have only IPv4 addresses. Resolvers ask for IPv6
@@ -77,5 +81,9 @@ impl Query for HasOnlyIpv4 {
 
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }

@@ -6,7 +6,7 @@ use super::{
     Answer, CopyQuery, HoldsChecks, Query, VisitChecks, has_many_rows, newest_index_in_log, newest_index_on,
 };
 use crate::{
-    access::{Need, Reader},
+    access::{Need, Reader, Secrecy},
     catalog::{Instance, Node},
     command::Status,
     event::Topic,
@@ -80,6 +80,10 @@ impl Query for NodeChecks {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 impl NodeChecks {
@@ -137,6 +141,10 @@ impl Query for ServiceChecks {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 impl ServiceChecks {
@@ -184,6 +192,10 @@ impl Query for AllChecks {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// One check.
@@ -205,5 +217,9 @@ impl Query for OneCheck {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Answer, FindProtected, ProtectedRows, Query, has_many_rows};
 use crate::{
-    access::{Access, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource, Secrecy},
     event::{Interest, Topic},
     state::State,
     stored::{ChainOptions, ConfigEntry, ConfigKey, ConfigKind, DiscoveryChain, StoredRow},
@@ -47,7 +47,12 @@ impl Query for ConfigEntriesOfKind {
     }
 
     fn protected(&self) -> Option<FindProtected<Self::Value>> {
-        self.0.may_have_secrets().then_some(|rows| ProtectedRows::ConfigEntries(rows))
+        (self.0.may_have_secrets() || self.0.has_headers_in_public())
+            .then_some(|rows| ProtectedRows::ConfigEntries(rows))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        self.0.secrecy()
     }
 }
 
@@ -64,12 +69,18 @@ impl Query for OneConfigEntry {
     }
 
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        self.0.read_need().map_or(Ok(()), |need| reader.require(need))?;
+        self.0.check_readable(reader)?;
         Ok(found)
     }
 
     fn protected(&self) -> Option<FindProtected<Self::Value>> {
-        self.0.kind.may_have_secrets().then_some(|row| ProtectedRows::ConfigEntries(row.as_mut_slice()))
+        let kind = self.0.kind;
+        (kind.may_have_secrets() || kind.has_headers_in_public())
+            .then_some(|row| ProtectedRows::ConfigEntries(row.as_mut_slice()))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        self.0.kind.secrecy()
     }
 }
 
@@ -121,9 +132,17 @@ impl Query for ChainOf {
         SERVICE_KINDS[1..].iter().copied().any(has)
     }
 
-    fn restrict(&self, view: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(Need::named(Access::Read, Resource::Service, &self.0.service))?;
+    fn restrict(&self, mut view: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        let need = Need::named(Access::Read, Resource::Service, &self.0.service);
+        reader.require(need.clone())?;
+        if reader.require_right(need).is_err() {
+            view.entries.retain(|row| reader.sees(row.content.kind.is_public()));
+        }
         Ok(view)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Answer, FindProtected, HoldsChecks, ProtectedRows, Query, VisitChecks};
 use crate::{
-    access::{Need, Reader, Resource},
+    access::{Need, Reader, Resource, Secrecy},
     event::{Change, Delta, Event, Interest},
     id::Index,
     state::State,
@@ -63,6 +63,10 @@ impl Query for EventsFrom {
         Some(|batch| {
             batch.as_mut().map_or(ProtectedRows::None, |batch| ProtectedRows::Events(&mut batch.events))
         })
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::of_topics(&self.interest)
     }
 }
 

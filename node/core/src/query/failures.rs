@@ -8,10 +8,10 @@ use super::{
     summaries::{ServiceList, ServiceSummaries, ServiceSummary},
 };
 use crate::{
-    access::{Access, Need, Reader, Resource},
+    access::{Access, Mode, Need, Reader, Resource, Secrecy},
     command::{CheckKind, Status},
     event::Topic,
-    health::Check,
+    health::{Check, public_output},
     id::{CheckKey, InstanceId, NodeName, ServiceName},
     limits,
     mesh::SIDECAR_SUFFIX,
@@ -109,7 +109,11 @@ impl Query for Failures {
 
     fn ask(&self, state: &State) -> Answer<FailureList> {
         let summaries = ServiceSummaries.ask(state).value;
-        Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, summaries, &|_| true))
+        Answer::new(
+            state,
+            vec![Topic::Checks, Topic::Instances],
+            list(state, summaries, &Reader::new(Mode::Open, None)),
+        )
     }
 
     fn is_large(&self, state: &State) -> bool {
@@ -118,13 +122,16 @@ impl Query for Failures {
 
     // Hidden checks can't be taken out of a failure.
     fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<FailureList>, Need> {
-        let is_seen = |check: &Check| reader.sees(may_read(reader, &check.node, &services_of(state, check)));
         let summaries = ServiceSummaries.ask_as(state, reader)?.value;
-        Ok(Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, summaries, &is_seen)))
+        Ok(Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, summaries, reader)))
     }
 
     fn restrict(&self, _all: FailureList, _reader: &Reader<'_>) -> Result<FailureList, Need> {
         Err(Need::all(Access::Read, Resource::Service))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 
@@ -138,10 +145,11 @@ struct FailingGroup<'a> {
 /// Summaries by the services' names in lower case.
 type Summaries<'a> = BTreeMap<ServiceName, &'a ServiceSummary>;
 
-fn list(state: &State, summaries: ServiceList, is_seen: &dyn Fn(&Check) -> bool) -> FailureList {
+fn list(state: &State, summaries: ServiceList, reader: &Reader<'_>) -> FailureList {
+    let is_seen = |check: &Check| reader.sees(may_read(reader, &check.node, &services_of(state, check)));
     let services: Summaries<'_> =
         summaries.services.iter().map(|summary| (summary.name.folded(), summary)).collect();
-    let groups = groups(state, is_seen).into_iter();
+    let groups = groups(state, &is_seen).into_iter();
     let mut groups: Vec<_> =
         groups.map(|(subject, group)| (severity(&subject, group.worst, &services), subject, group)).collect();
     groups.sort_by_key(|(severity, _, group)| Reverse((*severity, group.worst.status, onset(group.worst))));
@@ -149,6 +157,10 @@ fn list(state: &State, summaries: ServiceList, is_seen: &dyn Fn(&Check) -> bool)
     let failure = |(severity, subject, group): (Severity, Subject, FailingGroup<'_>)| {
         let FailingGroup { worst, instances, .. } = group;
         let summary = subject.service().and_then(|name| services.get(name));
+        let mut output = cause(state, worst);
+        if !worst.output.is_empty() && !reader.may_read_output(&worst.node, subject.service()) {
+            output = public_output(&worst.definition.id, &output).into();
+        }
         Failure {
             service: summary.map(|summary| &summary.name).or(subject.service()).cloned(),
             node: worst.node.clone(),
@@ -157,7 +169,7 @@ fn list(state: &State, summaries: ServiceList, is_seen: &dyn Fn(&Check) -> bool)
             check: shortened(&worst.definition.name),
             status: worst.status,
             since: failing_since(state, worst),
-            output: cause(state, worst),
+            output,
             instances,
             unhealthy: summary.map_or(0, |summary| summary.unhealthy()),
             registered: summary.map_or(0, |summary| summary.instances()),
@@ -257,6 +269,10 @@ impl Query for FailingSince {
     fn restrict(&self, found: FailureTime, reader: &Reader<'_>) -> Result<FailureTime, Need> {
         let is_seen = reader.sees(may_read(reader, &self.0.node, &found.services));
         Ok(if is_seen { found } else { FailureTime::default() })
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 

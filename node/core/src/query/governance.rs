@@ -8,7 +8,7 @@ use crate::{
         Access, AccessSettings, Governance, GovernanceRow, Need, Policy, Reader, Resource, Role, Secrecy,
         SecretHash, Token,
     },
-    command::GovernanceRowId,
+    command::{GovernanceChange, GovernanceRowId},
     event::Topic,
     id::Index,
     state::State,
@@ -56,6 +56,8 @@ pub struct GovernanceStatusView {
     /// Index of the last change of the settings. `None` if they were never set. A change can be guarded by
     /// it.
     pub settings_changed: Option<Index>,
+    /// Change that keeps the mode `writes` when the upgrade becomes final. `None` if the mode stays anyway.
+    pub choice_of_mode_writes: Option<GovernanceChange>,
 }
 
 impl Query for GovernanceStatus {
@@ -68,6 +70,7 @@ impl Query for GovernanceStatus {
             revision: governance.revision(),
             bootstrapped: governance.bootstrapped(),
             settings_changed: governance.modify_index(&GovernanceRowId::Settings),
+            choice_of_mode_writes: state.choice_of_mode_writes(),
         };
         Answer::new(state, vec![Topic::Governance], view)
     }

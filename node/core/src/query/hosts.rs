@@ -126,6 +126,10 @@ impl Query for HostAgent {
     fn restrict(&self, proof: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(proof.filter(|_| reader.sees(reader.may_read_node(&self.0))))
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Hosts whose living agents are recognized by their address.
@@ -186,8 +190,6 @@ pub struct HostView {
     pub checks: Vec<Arc<Check>>,
     /// Rows that were removed on purpose, the oldest first. `None` before feature level 8.
     pub tombstones: Option<Vec<HostRowId>>,
-    /// Requests that need rights. `Open` in a dry run.
-    pub mode: Mode,
 }
 
 impl Query for HostRows {
@@ -197,13 +199,11 @@ impl Query for HostRows {
         let is_server = |node: &Node| state.members().any(|member| member.name == node.name);
         let is_host = |node: &Node| state.host_lease(&node.name).is_some() && !is_server(node);
         let node = state.catalog().node_called(&self.0).filter(|node| is_host(node));
-        let settings = &state.governance().settings().content;
         self.head(state).with(node.map(|node| HostView {
             node: node.clone(),
             instances: state.catalog().on_node(&node.name).cloned().collect(),
             checks: state.health().on_node(&node.name).cloned().collect(),
             tombstones: state.tombstones_of(&node.name),
-            mode: if settings.dry_run { Mode::Open } else { settings.mode },
         }))
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Answer, LARGE_ROWS, Query, has_long_values};
 use crate::{
-    access::{Access, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource, Secrecy},
     event::Topic,
     id::{Key, Revision},
     kv::{KeyListing, KeyRange, KvRow, Page},
@@ -33,6 +33,10 @@ impl Query for GetKey {
     fn restrict(&self, row: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         reader.require(Need::one(Access::Read, Resource::Key, self.0.clone()))?;
         Ok(row)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::of_key(&self.0)
     }
 }
 
@@ -85,7 +89,11 @@ impl Query for ListKeys {
             reader.require(Need::keys(Access::Read, &self.range))?;
             return Ok(page);
         }
-        Ok(readable(page, reader))
+        readable(page, &self.range, reader)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::of_keys(&self.range)
     }
 }
 
@@ -113,7 +121,10 @@ impl Query for ListKeysAt {
             reader.require(Need::keys(Access::Read, &self.range))?;
             return Ok(page);
         }
-        Ok(page.map(|page| readable(page, reader)))
+        match page {
+            Ok(page) => readable(page, &self.range, reader).map(Ok),
+            Err(rejection) => Ok(Err(rejection)),
+        }
     }
 }
 
@@ -189,7 +200,14 @@ impl Query for KeyNames {
 
     fn restrict(&self, mut names: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         names.retain(|name| reader.sees(reader.may_read_key(name)));
+        if names.is_empty() {
+            reader.check_empty_list(&KeyRange::prefix(self.prefix.clone()))?;
+        }
         Ok(names)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::of_keys(&KeyRange::prefix(self.prefix.clone()))
     }
 }
 
@@ -216,13 +234,23 @@ impl Query for KeysAndFolders {
 
     fn restrict(&self, mut listing: KeyListing, reader: &Reader<'_>) -> Result<KeyListing, Need> {
         listing.retain(|key| reader.may_read_key(key), |is_readable| reader.sees(is_readable));
+        if listing.is_empty() {
+            reader.check_empty_list(&KeyRange::prefix(self.0.prefix.clone()))?;
+        }
         Ok(listing)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        self.0.secrecy()
     }
 }
 
 /// Complete list without the keys that a reader may not read. Its count doesn't tell how many these are.
-fn readable(mut page: Page, reader: &Reader<'_>) -> Page {
+fn readable(mut page: Page, range: &KeyRange, reader: &Reader<'_>) -> Result<Page, Need> {
     page.rows.retain(|(key, _)| reader.sees(reader.may_read_key(key)));
+    if page.rows.is_empty() {
+        reader.check_empty_list(range)?;
+    }
     page.count = page.rows.len() as u64;
-    page
+    Ok(page)
 }

@@ -7,7 +7,7 @@ use std::{
 
 use super::{Answer, Query, has_many_rows};
 use crate::{
-    access::{Need, Reader},
+    access::{Need, Reader, Secrecy},
     catalog::Instance,
     command::Status,
     event::Topic,
@@ -46,6 +46,10 @@ impl Query for InMaintenance {
             reader.sees(may_read_service && reader.may_read_node(&instance.node))
         });
         Ok(all)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 

@@ -51,6 +51,10 @@ impl Query for MeshEndpoints {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Services that may call a service. As in Consul, a call that no intention matches is allowed unless access

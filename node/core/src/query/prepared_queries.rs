@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, ShuffledPage, VisitChecks, links::cloned};
 use crate::{
-    access::{Access, Need, Principal, Reader, Reason, Resource},
+    access::{Access, Need, Principal, Reader, Reason, Resource, Secrecy},
     catalog::Instance,
     event::Topic,
     health::worst,
@@ -45,6 +45,10 @@ impl Query for AllPreparedQueries {
         });
         Ok(rows)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// One prepared query, by its id.
@@ -62,6 +66,10 @@ impl Query for OnePreparedQuery {
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         require_name(found.as_ref().map(|row| &row.content), reader)?;
         Ok(found)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 
@@ -88,6 +96,10 @@ impl Query for ResolvePreparedQuery {
         require_name(found.as_ref().map(|row| &row.content), reader)?;
         Ok(found)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Name of the template that answers to an id or a name, if its regular expression isn't compiled yet.
@@ -105,6 +117,10 @@ impl Query for UncompiledTemplate {
 
     fn restrict(&self, name: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(name.filter(|name| reader.sees(reader.may_read(Resource::Query, name.as_bytes()))))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 
@@ -219,6 +235,10 @@ impl Query for ExecutePreparedQuery {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Page of the execution of a prepared query, which costs what it contains. The instances of the nearest node
@@ -270,6 +290,10 @@ impl Query for ExecutionPage {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(|(found, _), visitor| found.visit_checks(visitor))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 

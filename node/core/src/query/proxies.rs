@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, Query, RegisteredCallers, callers::referring_to, has_many_rows};
 use crate::{
-    access::{Access, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource, Secrecy},
     event::Topic,
     id::ServiceName,
     mesh::ANY_SERVICE,
@@ -35,6 +35,10 @@ impl Query for ServicesWithProxies {
         services.retain(|service| reader.sees(reader.may_read_service(service)));
         Ok(services)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Services that a proxy has as its upstream, each with one of its callers, by their names in lower case. They need
@@ -63,6 +67,10 @@ impl Query for CalledServices {
             reader.sees(reader.may_read_service(upstream) && reader.may_read_service(caller))
         });
         Ok(calls)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks, has_many_rows};
 use crate::{
-    access::{Need, Reader},
+    access::{Need, Reader, Secrecy},
     command::Scope,
     event::Topic,
     id::{CheckKey, InstanceKey, NodeName},
@@ -43,6 +43,10 @@ impl Query for RegisteredThrough {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Instances of one service that are on a server's node, or that [`RegisteredThrough`] lists for it. Like
@@ -76,6 +80,10 @@ impl Query for ServiceThrough {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Node of a check whose instance was registered through a server. `None` if it is missing or ambiguous, or
@@ -99,5 +107,9 @@ impl Query for NodeOfInstanceCheck {
     fn restrict(&self, node: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {
         // The caller knows the id, and learns only on which server it is registered.
         Ok(node)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Answer, CopyQuery, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks, links::cloned};
 use crate::{
-    access::{Need, Reader},
+    access::{Need, Reader, Secrecy},
     catalog::Instance,
     event::Topic,
     id::ServiceName,
@@ -72,6 +72,10 @@ impl Query for ShuffledInstances {
 
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 

@@ -17,7 +17,7 @@ use super::{
     maintenance::Maintenances,
 };
 use crate::{
-    access::{Need, Reader},
+    access::{Need, Reader, Secrecy},
     catalog::Instance,
     command::Status,
     id::{InstanceKey, NodeName, ServiceName},
@@ -107,6 +107,10 @@ impl Query for ServiceSummariesAfter {
     fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
         Some(self)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Summaries of all services, as far as the reader may see their instances.
@@ -168,6 +172,10 @@ impl Query for ServiceSummaries {
         let in_maintenance = Maintenances::of(&state).services(&is_seen);
         Ok(ServiceList { services, in_maintenance, state })
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 /// Part of a service's instances that a reader may see.
@@ -226,6 +234,10 @@ impl Query for EndpointsOn {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 

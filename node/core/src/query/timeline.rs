@@ -48,11 +48,17 @@ impl Query for RecentChanges {
         if let Some(service) = &self.service {
             reader.require(Need::named(Access::Read, Resource::Service, service.as_str()))?;
         }
-        Ok(Answer::new(state, interest(), self.read(state, &|row| reader.sees(row.is_readable(reader)))))
+        let mut page = self.read(state, &|row| reader.sees(row.is_readable(reader)));
+        page.rows.iter_mut().for_each(|row| TimelineRow::restrict_output(row, reader));
+        Ok(Answer::new(state, interest(), page))
     }
 
     fn restrict(&self, _page: TimelinePage, _reader: &Reader<'_>) -> Result<TimelinePage, Need> {
         Err(Need::all(Access::Read, Resource::Service))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }
 
@@ -117,6 +123,10 @@ impl Query for TimeOf {
     fn restrict(&self, time: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(time)
     }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 pub(super) fn time_of(state: &State, index: Index) -> Option<WallTime> {
@@ -167,5 +177,9 @@ impl Query for CountsUntil {
 
     fn restrict(&self, counts: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Self::needs().into_iter().try_for_each(|need| reader.require(need)).map(|()| counts)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
     }
 }

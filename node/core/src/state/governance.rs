@@ -2,7 +2,10 @@
 
 use super::State;
 use crate::{
-    access::{ANONYMOUS, AccessSettings, Authority, Authorization, Creator, Need, RequestAuthor, Token},
+    access::{
+        ANONYMOUS, AccessSettings, AuthChange, Authority, Authorization, Creator, Mode, Need, RequestAuthor,
+        Token,
+    },
     command::{Command, GovernanceChange, GovernanceUpdate},
     event::Change,
     feature::Feature,
@@ -25,15 +28,37 @@ impl State {
     /// result of no entry depends on it.
     ///
     /// # Errors
-    /// The command is invalid, needs a higher feature level, or would end access control by a dry run.
+    /// The command is invalid, needs a higher feature level, or would end access control unawares.
     #[doc(hidden)]
     pub fn check_proposal(&self, command: &Command) -> Result<(), Rejection> {
         command.check_sent()?;
         self.admits(command)?;
         if let Command::Governance(update) = command {
             self.check_dry_run(&update.change)?;
+            self.check_etcd_auth(&update.change)?;
         }
         Ok(())
+    }
+
+    /// Refuses calls of etcd's API that would open or close the other APIs of a cluster with identities. In etcd they
+    /// concern only keys.
+    fn check_etcd_auth(&self, change: &GovernanceChange) -> Result<(), Rejection> {
+        let GovernanceChange::Auth(change) = change else { return Ok(()) };
+        let settings = &self.governance.settings().content;
+        match change {
+            _ if !self.governance.has_server_identity() => Ok(()),
+            AuthChange::Disable if settings.mode != Mode::Open => Err(Rejection::invalid(
+                "this would turn access control off for every API and all secrets, not only for keys; \
+                 `spine governance mode open` does that on purpose",
+            )),
+            AuthChange::Enable if settings.mode != Mode::All && !self.has(Feature::PublicDiscovery) => {
+                Err(Rejection::invalid(
+                    "this would also hide the services from DNS and from clients without a credential; \
+                     first run `spine upgrade finalize`, or `spine governance mode all` to hide them on purpose",
+                ))
+            }
+            AuthChange::Enable | AuthChange::Disable | AuthChange::User(..) | AuthChange::Role(..) => Ok(()),
+        }
     }
 
     /// Refuses a dry run while a mode is enforced. It sounds harmless, and would end that protection.
@@ -64,6 +89,15 @@ impl State {
         }
         let (done, changed) =
             next.update(w.index, self.with_creator(update, author).as_ref().unwrap_or(update))?;
+        // Whoever could find services before still can.
+        if matches!(update.change, GovernanceChange::Auth(AuthChange::Enable))
+            && self.has(Feature::PublicDiscovery)
+            && next.has_server_identity()
+            && self.governance.settings().content.mode != Mode::All
+        {
+            let settings = AccessSettings { public_discovery: true, ..next.settings().content.clone() };
+            next.set_settings(w.index, settings);
+        }
         self.governance = next;
         for row in changed {
             w.emit(Change::Governance(row));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StoredRow;
 use crate::{
-    access::{Access, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource, Secrecy},
     codec,
     command::Guard,
     feature::Feature,
@@ -111,6 +111,20 @@ impl ConfigKind {
         matches!(self, Self::InlineCertificate | Self::JwtProvider)
     }
 
+    /// True if public discovery shows entries of this kind. Clients need them to choose among versions.
+    pub const fn is_public(self) -> bool {
+        matches!(self, Self::ServiceSplitter | Self::ServiceResolver)
+    }
+
+    /// True if public discovery shows entries of this kind, and must hide the headers that they set.
+    pub const fn has_headers_in_public(self) -> bool {
+        matches!(self, Self::ServiceSplitter)
+    }
+
+    pub(crate) const fn secrecy(self) -> Secrecy {
+        if self.is_public() { Secrecy::Discovery } else { Secrecy::Governed }
+    }
+
     /// True if entries of this kind are part of discovery chains.
     pub const fn is_in_chains(self) -> bool {
         matches!(
@@ -177,7 +191,16 @@ impl ConfigKey {
 
     /// True if a reader may see the entry.
     pub(crate) fn is_readable(&self, reader: &Reader<'_>) -> bool {
-        self.read_need().is_none_or(|need| reader.require(need).is_ok())
+        self.check_readable(reader).is_ok()
+    }
+
+    /// Checks that a reader may see the entry.
+    pub(crate) fn check_readable(&self, reader: &Reader<'_>) -> Result<(), Need> {
+        match self.read_need() {
+            Some(need) if self.kind.is_public() => reader.require(need),
+            Some(need) => reader.require_right(need),
+            None => reader.require_any_right(),
+        }
     }
 }
 

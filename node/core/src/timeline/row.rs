@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     access::{Governance, Reader, RequestAuthor},
     command::{CheckKind, Status},
-    health::{Check, without_password},
+    health::{Check, public_output, without_password},
     id::{CheckKey, Index, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
     stored::{ConfigKey, ServiceSplit},
@@ -28,6 +28,16 @@ pub struct TimelineRow {
 }
 
 impl TimelineRow {
+    /// Leaves of a check's output what a reader may see.
+    pub(crate) fn restrict_output(row: &mut Arc<Self>, reader: &Reader<'_>) {
+        let TimelineChange::Status(change) = &row.change else { return };
+        if !reader.may_read_output(&change.check.node, row.subject.service()) {
+            let output = public_output(&change.check.id, &change.output).into();
+            let change = TimelineChange::Status(StatusChange { output, ..change.clone() });
+            Arc::make_mut(row).change = change;
+        }
+    }
+
     /// True if a reader may see the row: by the same rules as for its event. As in `MeshEndpoints`, the right
     /// to a service suffices for its proxies.
     pub(crate) fn is_readable(&self, reader: &Reader<'_>) -> bool {

@@ -16,6 +16,7 @@ mod identities;
 mod large_catalog;
 mod lost_locks;
 mod model;
+mod public_discovery;
 mod regex_bounds;
 mod restore;
 mod restore_steps;

@@ -213,6 +213,13 @@ pub(crate) enum Failure {
     /// The sender may not do this.
     #[error("{}", forbidden::text(.0))]
     Forbidden(Arc<Refusal>),
+    /// The same for a read of keys, in a cluster in which lookups need no right.
+    #[error(
+        "{}\nKeys need a right. `spine app NAME --prefix PREFIX` makes a token with it, and \
+         `spine token write anonymous --policy POLICY` gives it to requests without a token.",
+        forbidden::text(.0)
+    )]
+    KeysNotPublic(Arc<Refusal>),
     /// The token is unknown, and there was never a management token.
     #[error(
         "ACL system must be bootstrapped before making any requests that require authorization: ACL not found"
@@ -287,6 +294,7 @@ impl Failure {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
             Self::Forbidden(_)
+            | Self::KeysNotPublic(_)
             | Self::NotBootstrapped
             | Self::NoSuchToken
             | Self::NotAgent(_)
@@ -312,7 +320,9 @@ impl Failure {
         let error = match self {
             Self::Registry(error) => error.clone(),
             Self::Refused(rejection) => rejection.clone().into(),
-            Self::Forbidden(refusal) => Rejection::Forbidden(refusal.clone()).into(),
+            Self::Forbidden(refusal) | Self::KeysNotPublic(refusal) => {
+                Rejection::Forbidden(refusal.clone()).into()
+            }
             _ => return None,
         };
         let (grpc_status, row) = grpc_status::describe(&error);

@@ -63,7 +63,7 @@ fn permission(need: &Need) -> String {
 }
 
 /// Failure with the reason that an operator needs to know: an unknown token can't be right before the first
-/// one exists.
+/// one exists, and public discovery shows no keys.
 pub(super) fn explained(failure: Failure, registry: &dyn Registry) -> Failure {
     match &failure {
         Failure::Forbidden(refusal)
@@ -71,6 +71,15 @@ pub(super) fn explained(failure: Failure, registry: &dyn Registry) -> Failure {
                 && status(registry).is_some_and(|status| status.bootstrapped.is_none()) =>
         {
             Failure::NotBootstrapped
+        }
+        Failure::Forbidden(refusal)
+            if refusal
+                .need
+                .as_ref()
+                .is_some_and(|need| (need.resource, need.access) == (Resource::Key, Access::Read))
+                && status(registry).is_some_and(|status| status.settings.has_public_discovery()) =>
+        {
+            Failure::KeysNotPublic(refusal.clone())
         }
         _ => failure,
     }

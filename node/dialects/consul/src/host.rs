@@ -204,6 +204,9 @@ pub struct HostState<I, C> {
     pub removed: Option<Removed>,
     /// Requests that need rights. `Open` in a dry run.
     pub mode: Mode,
+    /// True if the mode `all` shows every service and node to everybody.
+    #[serde(default)]
+    pub public_discovery: bool,
     /// Name of the datacenter.
     pub datacenter: Arc<str>,
     /// [`digest`] of all rows, if those were left out that the agent has: `?changes` asks for that.

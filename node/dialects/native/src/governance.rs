@@ -41,6 +41,7 @@ impl Governance for Api {
                 .is_some_and(|index| index != spine_core::access::Governance::FIRST_RESET),
             revision: view.revision.0,
             grants_accepted_from_ms: view.settings.grants_accepted_from.0,
+            public_discovery: Some(view.settings.has_public_discovery()),
         }))
     }
 
@@ -57,12 +58,20 @@ impl Governance for Api {
                 return decode::invalid("the mode is open, writes or all").map_err(Status::from);
             }
         };
+        if request.public_discovery && mode != Mode::All {
+            return decode::invalid("only the mode all hides services").map_err(Status::from);
+        }
         self.check_protection(mode)?;
         let set_mode = |settings: &mut AccessSettings| {
             settings.mode = mode;
             settings.dry_run = request.dry_run;
+            settings.public_discovery = request.public_discovery;
         };
         self.change_settings(&cx, set_mode).await?;
+        let status = self.registry.consistent_view(&cx).await?.ask(&GovernanceStatus)?.value;
+        if let Some(choice) = status.choice_of_mode_writes.filter(|_| mode == Mode::Writes) {
+            self.govern(&cx, GovernanceUpdate::always(choice)).await?;
+        }
         Ok(Response::new(v1::SetGovernanceModeResponse {}))
     }
 

@@ -192,7 +192,7 @@ impl Mesh for Api {
         });
         let view = self.registry.consistent_view(&cx).await?;
         // The query itself checks the right only after it has compiled the chain.
-        view.require(Need::named(Access::Read, Resource::Service, &request.service))?;
+        view.require_for_lookup(Need::named(Access::Read, Resource::Service, &request.service))?;
         let (api, is_large, client) = (self.clone(), view.is_large(&query), view.client());
         let respond = move || {
             let (found, header) = api.ask_view(&view, &query)?;

@@ -28,7 +28,9 @@ impl v1::overview_server::Overview for Api {
     ) -> Result<Response<v1::GetOverviewResponse>, Status> {
         let (cx, _) = self.open(request);
         let view = self.registry.newest_view(&cx);
-        view.require_credential()?;
+        if !view.access_settings().has_public_discovery() {
+            view.require_credential()?;
+        }
         let servers = overview::ask_leader(&*self.registry, &view).await;
         let (registry, wall) = (self.registry.clone(), view.wall());
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());

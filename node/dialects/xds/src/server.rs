@@ -178,10 +178,23 @@ impl Proxies for Server {
         call: Request<v1::ListProxiesRequest>,
     ) -> Result<Response<v1::ListProxiesResponse>, Status> {
         let view = self.source.registry.consistent_view(&context(&call)).await?;
-        view.require(Need::unnamed(Access::Read, Resource::Mesh))?;
+        let need = Need::unnamed(Access::Read, Resource::Mesh);
+        // Whoever changes a split waits for the proxies of its callers.
+        let only_waits = !view.has_right(&need) && view.is_service_writer();
+        if !only_waits {
+            view.require(need)?;
+        }
         // All kinds share one index.
         let configured = view.head(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter))?.index;
-        Ok(Response::new(self.proxies.page(call.get_ref().from, configured)))
+        let mut page = self.proxies.page(call.get_ref().from, configured);
+        for proxy in page.proxies.iter_mut().filter(|_| only_waits) {
+            // Both may quote the routes of other services.
+            proxy.warnings.clear();
+            if !proxy.last_rejection.is_empty() {
+                "<hidden>".clone_into(&mut proxy.last_rejection);
+            }
+        }
+        Ok(Response::new(page))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Secrets of config entries: the private key of an `inline-certificate`, and of a `jwt-provider` a key set
-//! with a shared or private key, or a URL with a password.
+//! with a shared or private key, or a URL with a password. For public discovery, the headers that a `service-splitter`
+//! sets are secrets, too.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::Value;
@@ -46,6 +47,14 @@ pub fn hidden(entry: &ConfigEntry) -> Option<String> {
         if let Some(value) = fields.pointer_mut(field.path).filter(|value| is_secret(value)) {
             *value = HIDDEN.into();
             has_secret = true;
+        }
+    }
+    if entry.kind.has_headers_in_public() {
+        let splits = fields.get_mut("Splits").and_then(Value::as_array_mut).into_iter().flatten();
+        for split in splits.filter_map(Value::as_object_mut) {
+            for name in ["RequestHeaders", "ResponseHeaders"] {
+                has_secret |= split.remove(name).is_some();
+            }
         }
     }
     has_secret.then(|| fields.to_string())

@@ -38,6 +38,7 @@ pub(super) struct Holders {
 }
 
 /// Holder of a credential. The authorizer checks whether it is valid at this time.
+#[derive(Clone)]
 pub(super) struct Holder {
     pub(super) principal: Arc<Principal>,
     /// Grant, if that is the credential. It may have further conditions.

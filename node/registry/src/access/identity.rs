@@ -14,7 +14,7 @@ impl AccessControl {
     /// All grants that were narrowed from one have its id. Otherwise a holder could make further ones for
     /// further use.
     pub fn credential_id(&self, state: &State, sender: Sender<'_>) -> Option<CredentialId> {
-        if state.governance().settings().content.mode == Mode::Open || sender.credential.is_none() {
+        if self.settings(state).mode == Mode::Open || sender.credential.is_none() {
             return None;
         }
         let holder = self.holders.find(state, sender);

@@ -63,18 +63,18 @@ impl AccessControl {
         sender: Sender<'_>,
         demand: &Demand,
     ) -> Option<Refusal> {
-        let settings = &state.governance().settings().content;
+        let settings = self.settings(state);
         let is_governed = match demand {
-            Demand::AnyAccess => settings.mode == Mode::All,
+            Demand::AnyAccess => settings.mode == Mode::All && !settings.has_public_discovery(),
             Demand::AnyWrite => settings.mode != Mode::Open,
-            Demand::Right(need) => settings.mode.requires(need),
+            Demand::Right(need) => settings.mode.requires(need) && !self.is_public(state, sender, need),
         };
         if !is_governed || settings.dry_run || sender.dialect.is_cluster() {
             return None;
         }
         let holder = self.holders.find(state, sender);
         let principal = principal(&holder);
-        let authorizer = state.governance().authorizer(self.clock_skew);
+        let authorizer = self.authorizer(state);
         let now = self.wall();
         let refusal = |reason, need| Refusal {
             reason,

@@ -25,7 +25,7 @@ impl AccessControl {
         else {
             return Ok(true);
         };
-        let settings = &state.governance().settings().content;
+        let settings = self.settings(state);
         if settings.mode == Mode::Open || !write.needs_credential() {
             return Ok(false);
         }

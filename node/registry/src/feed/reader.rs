@@ -189,4 +189,8 @@ impl Query for ListedRows<'_> {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         self.list.checks()
     }
+
+    fn secrecy(&self) -> access::Secrecy {
+        self.list.secrecy()
+    }
 }

@@ -112,7 +112,8 @@ pub fn warning_after_write(view: &View, datacenter: &str, name: &ServiceName) ->
 
 fn is_steered(view: &View, name: &ServiceName) -> bool {
     STEERING.into_iter().map(|kind| ConfigKey::new(kind, name.as_str())).any(|key| {
-        key.read_need().is_none_or(|need| view.would_allow(&need))
+        key.read_need()
+            .is_none_or(|need| view.has_right(&need) || key.kind.is_public() && view.is_public(&need))
             && view.ask(&OneConfigEntry(key)).is_ok_and(|row| row.value.is_some())
     })
 }

@@ -1,8 +1,8 @@
 //! Secrets of checks. The headers, the body and the URL's password of a check are shown only to those who may
 //! write it, and to the agent that runs it. That holds in the mode `writes` too, in which everybody may read
-//! the rest.
+//! the rest. Under public discovery, [its details](Check::remove_details) need the same, or the right to read `operator`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
 use spine_core::{
     Check, CheckKind, ServiceName, VisitChecks,
@@ -25,8 +25,12 @@ impl View {
             let decide = || self.explain(&Need::named(Access::Write, resource, name)).allowed;
             *decided.entry((resource, name.to_owned())).or_insert_with(decide)
         };
+        let has_public_discovery = self.access_settings().has_public_discovery();
+        let is_operator =
+            LazyCell::new(|| self.explain(&Need::unnamed(Access::Read, Resource::Operator)).allowed);
         visit(value, &mut |check, service| {
-            if !check.may_have_secrets() {
+            let hides_details = has_public_discovery && check.has_details() && !*is_operator;
+            if !hides_details && !check.may_have_secrets() {
                 return;
             }
             let is_nodes = check.definition.service.is_none() || check.details.on_host;
@@ -34,7 +38,11 @@ impl View {
                 .is_some_and(|name: &ServiceName| may_write(Resource::Service, name.as_str()))
                 || is_nodes && may_write(Resource::Node, check.node.as_str());
             if !is_shown {
-                remove_secrets(Arc::make_mut(check));
+                let check = Arc::make_mut(check);
+                remove_secrets(check);
+                if hides_details {
+                    check.remove_details();
+                }
             }
         });
     }

@@ -3,7 +3,7 @@
 use std::{cell::LazyCell, sync::Arc};
 
 use spine_core::{
-    Change, GovernanceTables, ProtectedRows, Query,
+    Change, ConfigEntry, GovernanceTables, ProtectedRows, Query,
     access::{Access, Need, Resource},
 };
 
@@ -11,8 +11,8 @@ use super::View;
 use crate::{access::RightsId, registry::Context};
 
 impl View {
-    /// Hides the secrets of config entries that the sender may not write. Leaves out events with names that
-    /// it may not list.
+    /// Hides the secrets of config entries that the sender may not write, and the headers of splitters that only public
+    /// discovery shows it. Leaves out events with names that it may not list.
     pub(super) fn protect(&self, rows: ProtectedRows<'_>) {
         if self.shows_all_secrets() {
             return;
@@ -21,7 +21,11 @@ impl View {
         match rows {
             ProtectedRows::None => {}
             ProtectedRows::ConfigEntries(rows) => {
-                for row in rows.iter_mut().filter(|row| !allows(row.content.key().write_need())) {
+                let is_shown = |entry: &ConfigEntry| match entry.key().read_need() {
+                    Some(need) if entry.kind.has_headers_in_public() => self.has_right(&need),
+                    Some(_) | None => allows(entry.key().write_need()),
+                };
+                for row in rows.iter_mut().filter(|row| !is_shown(&row.content)) {
                     #[cfg(feature = "dialects")]
                     let hidden = spine_model::config_entry::secrets::hidden(&row.content);
                     // Without the dialects there is no parser, so all fields are left out.
@@ -47,8 +51,7 @@ impl View {
 
     /// True if the sender gets all secrets of an answer, whatever its rights are.
     pub(super) fn shows_all_secrets(&self) -> bool {
-        let settings = &self.state.governance().settings().content;
-        !settings.is_enforced() || self.cx.dialect.is_cluster()
+        !self.access_settings().is_enforced() || self.cx.dialect.is_cluster()
     }
 
     /// Identity of the rights that decide which secrets an answer has, for an answer that no right to read

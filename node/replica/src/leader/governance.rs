@@ -2,13 +2,13 @@
 //! of a new cluster.
 //!
 //! The leader of a new cluster sets the mode in its first entry, before any client's write. From then on the
-//! replicated settings hold. A server that is configured more strictly than its cluster takes no writes of
-//! clients, because their operator relies on a protection that isn't there.
+//! replicated settings hold. A server that is configured more strictly than its cluster enforces its mode on its own
+//! ports, because its operator relies on that protection.
 
 use std::sync::Arc;
 
 use spine_core::{
-    AccessBootstrap, Command, GovernanceChange, GovernanceUpdate, Index, State, WallTime,
+    AccessBootstrap, Command, Feature, GovernanceChange, GovernanceUpdate, Index, State, WallTime,
     access::{AccessSettings, AuthChange, Authority, Governance, Mode, SecretHash, Token},
 };
 use uuid::Uuid;
@@ -27,6 +27,10 @@ const FORGOTTEN_AFTER: u64 = 24 * 60 * MINUTE;
 pub struct ConfiguredGovernance {
     /// Requests that need rights.
     pub mode: Mode,
+    /// True if the mode `all` has public discovery.
+    pub public_discovery: bool,
+    /// True if the mode is only for a cluster that this server founds, because nobody has given it for this start.
+    pub only_at_founding: bool,
     /// True if refusals are only counted and logged.
     pub dry_run: bool,
     /// First management token.
@@ -46,16 +50,24 @@ pub struct ManagementToken {
 
 impl ConfiguredGovernance {
     /// Settings of a new cluster.
-    fn settings(self) -> AccessSettings {
+    pub fn settings(self) -> AccessSettings {
         let mut settings = AccessSettings::default();
         settings.mode = self.mode;
         settings.dry_run = self.dry_run;
+        settings.public_discovery = self.public_discovery;
         settings
     }
 
-    /// Command that sets the mode of a new cluster. `None` for the mode that it has anyway.
-    pub(super) fn first_settings(self) -> Option<Command> {
-        let change = GovernanceChange::SetSettings(self.settings());
+    /// Settings that this server enforces on its own ports, whatever its cluster's mode is.
+    pub fn least_settings(self) -> AccessSettings {
+        if self.only_at_founding || self.dry_run { AccessSettings::default() } else { self.settings() }
+    }
+
+    /// Command that sets the mode of a new cluster with this feature level. `None` for the mode that it has anyway.
+    pub(super) fn first_settings(self, level: u32) -> Option<Command> {
+        // Founders that lack public discovery hide the services rather than show the keys.
+        let public_discovery = self.public_discovery && level >= Feature::PublicDiscovery.level();
+        let change = GovernanceChange::SetSettings(Self { public_discovery, ..self }.settings());
         (self.mode != Mode::Open).then(|| update(change))
     }
 
@@ -93,24 +105,8 @@ impl ConfiguredGovernance {
         self.first_token(state, WallTime::default()).is_some() || self.first_authority(state).is_some()
     }
 
-    /// Reason why this server takes no writes of clients: it is configured more strictly than its cluster.
-    pub fn objection(self, state: &State) -> Option<Arc<str>> {
-        let in_force = &state.governance().settings().content;
-        if strictness(self.mode, self.dry_run) <= strictness(in_force.mode, in_force.dry_run) {
-            return None;
-        }
-        let dry_run = if in_force.dry_run { " in a dry run" } else { "" };
-        let text = format!(
-            "this server was started with --governance {0}, but the cluster is in the mode {1}{dry_run}, so nothing would be \
-             checked; `spine governance mode {0}` switches the cluster",
-            self.mode.as_str(),
-            in_force.mode.as_str()
-        );
-        Some(text.into())
-    }
-
-    /// Reason against a command that begins a dry run or lowers the mode: this server would take no writes
-    /// afterwards.
+    /// Reason against a command that lowers the mode below that of this server: it would seem to work, and change
+    /// nothing here.
     pub(crate) fn objection_to_lowering(self, state: &State, command: &Command) -> Option<Arc<str>> {
         let Command::Governance(update) = command else { return None };
         let settings = match &update.change {
@@ -118,32 +114,15 @@ impl ConfiguredGovernance {
             GovernanceChange::Auth(AuthChange::Disable) => &AccessSettings::default(),
             _ => return None,
         };
-        let is_lower = strictness(settings.mode, false) < strictness(self.mode, self.dry_run);
-        if is_lower && !settings.dry_run && self.objection(state).is_none() {
+        let is_lowered = state.governance().settings().content.is_stricter_than(settings);
+        (is_lowered && self.least_settings().is_stricter_than(settings)).then(|| {
             let text = format!(
-                "this server has --governance {}, and would take no writes in the mode {1}; first restart the \
-                 servers with --governance {1}",
-                self.mode.as_str(),
-                settings.mode.as_str()
-            );
-            return Some(text.into());
-        }
-        // In a dry run that has begun, other settings may change.
-        let begins = settings.dry_run && !state.governance().settings().content.dry_run;
-        (begins && strictness(self.mode, self.dry_run) > 0).then(|| {
-            let text = format!(
-                "a dry run turns access control off, and this server, which has --governance {}, would then \
-                 take no writes; switch the mode without a dry run, or first restart the servers with \
-                 --governance open and run `spine governance mode open`",
+                "this server has --governance {}, and would go on enforcing that; first restart the servers without \
+                 that option",
                 self.mode.as_str()
             );
             text.into()
         })
-    }
-
-    /// True if the cluster checks more than this server is configured to.
-    pub fn is_laxer_than(self, in_force: &AccessSettings) -> bool {
-        strictness(self.mode, self.dry_run) < strictness(in_force.mode, in_force.dry_run)
     }
 }
 
@@ -173,16 +152,6 @@ pub(super) fn forget_expired(state: &State, now: WallTime) -> Option<Command> {
     (expired <= time).then(|| update(GovernanceChange::ForgetExpired(time)))
 }
 
-/// Rank of a mode. A dry run protects nothing.
-fn strictness(mode: Mode, dry_run: bool) -> u8 {
-    match mode {
-        _ if dry_run => 0,
-        Mode::Open => 0,
-        Mode::Writes => 1,
-        Mode::All => 2,
-    }
-}
-
 fn update(change: GovernanceChange) -> Command {
     Command::Governance(Box::new(GovernanceUpdate::always(change)))
 }
@@ -202,34 +171,32 @@ mod tests {
         let mut state = State::new();
         apply(&mut state, Command::RulesRaise(RULES_KNOWN));
         let governance = ConfiguredGovernance { dry_run, ..configured(mode) };
-        governance.first_settings().into_iter().for_each(|command| apply(&mut state, command));
+        governance.first_settings(RULES_KNOWN).into_iter().for_each(|command| apply(&mut state, command));
         state
     }
 
     #[test]
-    fn only_a_stricter_server_objects() {
-        let modes = Mode::ALL;
-        for (own, configured_mode) in modes.into_iter().enumerate() {
-            for (theirs, mode) in modes.into_iter().enumerate() {
-                let objection = configured(configured_mode).objection(&in_mode(mode, false));
-                assert_eq!(objection.is_some(), own > theirs, "{configured_mode:?} {mode:?}");
-            }
-        }
-        let objection = configured(Mode::Writes).objection(&in_mode(Mode::All, true));
-        assert!(objection.is_some_and(|text| text.contains("`spine governance mode writes`")));
+    fn a_server_objects_only_to_a_lower_mode_than_it_was_given() {
+        let switch = |mode| update(GovernanceChange::SetSettings(configured(mode).settings()));
+        let (strict, in_all) = (configured(Mode::Writes), in_mode(Mode::All, false));
+        assert!(strict.objection_to_lowering(&in_all, &switch(Mode::Open)).is_some());
+        assert_eq!(strict.objection_to_lowering(&in_all, &switch(Mode::Writes)), None);
+        let founder = ConfiguredGovernance { only_at_founding: true, ..strict };
+        assert_eq!(founder.objection_to_lowering(&in_all, &switch(Mode::Open)), None);
+        let in_open = in_mode(Mode::Open, false);
+        assert_eq!(
+            configured(Mode::All).objection_to_lowering(&in_open, &switch(Mode::Writes)),
+            None,
+            "it rises"
+        );
     }
 
     #[test]
-    fn only_a_server_that_would_take_no_writes_objects_to_a_dry_run() {
-        let trial = ConfiguredGovernance { dry_run: true, ..configured(Mode::All) };
-        let (begin, enforced) = (trial.first_settings().expect("it is due"), in_mode(Mode::Writes, false));
-        let strict = configured(Mode::Writes);
-        assert!(strict.objection_to_lowering(&enforced, &begin).is_some());
-        assert_eq!(configured(Mode::Open).objection_to_lowering(&enforced, &begin), None);
-        assert_eq!(trial.objection_to_lowering(&enforced, &begin), None);
-        assert_eq!(strict.objection_to_lowering(&in_mode(Mode::All, true), &begin), None, "it has begun");
-        let raise = configured(Mode::All).first_settings().expect("it is due");
-        assert_eq!(strict.objection_to_lowering(&enforced, &raise), None);
+    fn founders_without_public_discovery_begin_in_the_mode_all() {
+        let default = ConfiguredGovernance { public_discovery: true, ..configured(Mode::All) };
+        let level = Feature::PublicDiscovery.level();
+        assert_eq!(default.first_settings(level - 1), configured(Mode::All).first_settings(level));
+        assert_eq!(default.first_settings(level).map(|command| command.rules()), Some(level));
     }
 
     #[test]

@@ -10,7 +10,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use spine_core::{HttpProbe, Status, health::without_password, limits::OUTPUT_BYTES_MAX};
+use spine_core::{
+    HttpProbe, Status,
+    health::{BEFORE_BODY, without_password},
+    limits::OUTPUT_BYTES_MAX,
+};
 use spine_registry::PROBE_HEADER;
 use url::Url;
 
@@ -93,7 +97,7 @@ pub(super) async fn run(prober: &NetProber, probe: &HttpProbe, options: &ProbeOp
                 _ => Status::Critical,
             };
             let body = String::from_utf8_lossy(&body);
-            ProbeResult::new(health, format!("{title}: {status} Output: {body}"))
+            ProbeResult::new(health, format!("{title}: {status}{BEFORE_BODY}{body}"))
         }
         Err(error) => ProbeResult::failed(format!("{title}: {error}"), error.dial_error()),
     }

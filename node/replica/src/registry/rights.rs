@@ -1,9 +1,9 @@
-//! Rights that don't depend on the log: whether this server takes writes of clients at all, and who may
+//! Rights that don't depend on the log: the mode that this server enforces on its own ports, and who may
 //! administer it.
 
 use std::time::Duration;
 
-use spine_core::{Command, Index, access::Mode};
+use spine_core::{Command, GovernanceChange, Index, State, access::Mode};
 use spine_registry::{
     AdminCommand, Consistency, Context, Error, Registry,
     access::{Sender, Write},
@@ -16,19 +16,9 @@ use super::{NodeRegistry, requester::Requester};
 const KEYS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 impl NodeRegistry {
-    /// Refuses a client's write while this server is configured more strictly than its cluster. Changes of
-    /// the governance tables are allowed, because one of them ends the difference.
-    pub(super) async fn check_mode_matches_config(
-        &self,
-        cx: &Context,
-        is_governance: bool,
-    ) -> Result<(), Error> {
-        let configured = self.settings.policy.governance;
-        if configured.mode == Mode::Open
-            || is_governance
-            || cx.dialect.is_cluster()
-            || self.condition.follows_mode()
-        {
+    /// Checks a write of this server's own client, if the server is configured more strictly than its cluster.
+    pub(super) async fn check_own_mode(&self, cx: &Context, write: Write<'_>) -> Result<(), Error> {
+        if self.settings.policy.governance.mode == Mode::Open || cx.dialect.is_cluster() {
             return Ok(());
         }
         if self.hub.newest().index() == Index(0) {
@@ -41,17 +31,17 @@ impl NodeRegistry {
                 Err(_) => return Err(Error::NoLeader),
             }
         }
-        match configured.objection(&self.hub.newest()) {
-            None => Ok(()),
-            Some(objection) => Err(Error::Unsafe(objection)),
-        }
-    }
-
-    /// Refuses a dry run or a lower mode that would make this server stricter than its cluster.
-    pub(super) fn check_lowering(&self, command: &Command) -> Result<(), Error> {
-        if !is_governance(command) || self.condition.follows_mode() {
+        let state = self.hub.newest();
+        if !self.access.is_stricter_than_cluster(&state) || begins_access_control(&state, write) {
             return Ok(());
         }
+        // The credential may be newer than this server's state, or revoked since.
+        let state = self.view(&Context { consistency: Consistency::Linearizable, ..cx.clone() }).await?;
+        Ok(self.access.check_own_client(&state, Sender::from(cx), write)?)
+    }
+
+    /// Refuses a lower mode than this server enforces.
+    pub(super) fn check_lowering(&self, command: &Command) -> Result<(), Error> {
         match self.settings.policy.governance.objection_to_lowering(&self.hub.newest(), command) {
             None => Ok(()),
             Some(objection) => Err(Error::Unsafe(objection)),
@@ -79,16 +69,17 @@ impl NodeRegistry {
             return;
         }
         let state = self.hub.newest();
-        match state.governance().settings().content.mode {
+        let settings = self.access.settings(&state);
+        match settings.mode {
             Mode::Open => {}
+            Mode::All if !settings.has_public_discovery() => self.prepare(cx).await,
             // Only some reads need a credential, such as those of secrets. An issuer that is down must not
             // stop the others, so the wait is short, and the fetch continues in the background.
-            Mode::Writes => {
+            Mode::Writes | Mode::All => {
                 // The read itself needs time, too.
                 let left = cx.deadline.saturating_duration_since(Instant::now());
                 let _ = timeout(KEYS_AWAITED_FOR.min(left / 2), self.prepare(cx)).await;
             }
-            Mode::All => self.prepare(cx).await,
         }
     }
 
@@ -108,7 +99,7 @@ impl NodeRegistry {
         };
         let need = command.need(cx.dialect, &self.settings.name);
         let newest = self.hub.newest();
-        if !newest.governance().settings().content.mode.requires(&need) {
+        if !self.access.settings(&newest).mode.requires(&need) {
             return Ok(());
         }
         let state = if is_local {
@@ -123,7 +114,10 @@ impl NodeRegistry {
     }
 }
 
-/// True for a change of the governance tables.
-pub(super) fn is_governance(command: &Command) -> bool {
-    matches!(command, Command::Governance(_))
+/// True if a write switches access control on in a cluster in which nobody can have a credential yet.
+fn begins_access_control(state: &State, write: Write<'_>) -> bool {
+    let Write::Command(Command::Governance(update)) = write else { return false };
+    let GovernanceChange::SetSettings(settings) = &update.change else { return false };
+    state.governance().lacks_first_token()
+        && settings.is_stricter_than(&state.governance().settings().content)
 }

@@ -53,9 +53,8 @@ pub(crate) fn client(secret: Option<&str>) -> Context {
 pub(crate) fn governed(mode: Mode) -> ConfiguredGovernance {
     ConfiguredGovernance {
         mode,
-        dry_run: false,
         management: Some(ManagementToken { secret: hash_secret(ROOT), accessor: 1 }),
-        root: None,
+        ..ConfiguredGovernance::default()
     }
 }
 
@@ -232,7 +231,7 @@ async fn no_write_takes_effect_after_the_acknowledged_revocation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_with_a_stricter_flag_takes_no_writes_until_the_cluster_agrees() {
+async fn a_server_with_a_stricter_flag_enforces_it_for_its_own_clients() {
     let mut cluster = Cluster::start().await;
     cluster.leader_among(&ALL).await;
     cluster.stop_one(2).await;
@@ -241,10 +240,7 @@ async fn a_server_with_a_stricter_flag_takes_no_writes_until_the_cluster_agrees(
     cluster.until_ready(2).await;
     let anybody = client(None);
     let refused = cluster.registry(2).propose(&anybody, put("a", "x")).await;
-    match refused {
-        Err(Error::Unsafe(text)) => assert!(text.contains("`spine governance mode writes`"), "{text}"),
-        other => panic!("{other:?}"),
-    }
+    assert_eq!(refusal(refused).0, Reason::NoCredential);
     let elsewhere = cluster.registry(0).propose(&anybody, put("a", "x")).await;
     elsewhere.unwrap().result.unwrap();
     let mut settings = AccessSettings::default();
@@ -260,7 +256,7 @@ async fn a_server_with_a_stricter_flag_takes_no_writes_until_the_cluster_agrees(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dry_run_that_would_stop_all_writes_is_refused() {
+async fn a_dry_run_below_a_servers_flag_is_refused() {
     let cluster = governed_cluster(Mode::Writes).await;
     let (registry, root) = (cluster.registry(0), client(Some(ROOT)));
     let mut settings = AccessSettings::default();
@@ -276,7 +272,7 @@ async fn a_dry_run_that_would_stop_all_writes_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_server_proposes_a_dry_run_while_a_mode_is_enforced() {
-    // Like the servers of `spine init`, these take writes in any mode.
+    // Like the servers of `spine init`, these are given no mode.
     let cluster = governed_cluster(Mode::Open).await;
     let set_mode = |mode, dry_run| {
         let mut settings = AccessSettings::default();

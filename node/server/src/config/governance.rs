@@ -18,7 +18,7 @@ use spine_replica::{
     world::rng::Rng,
 };
 
-use super::{Config, ConfigError, Malformed, Options, invalid, shown_path};
+use super::{Config, ConfigError, Malformed, Options, ServerIdentity, invalid, shown_path};
 
 /// Shortest secret of the first management token, in bytes. Consul's tokens have 36.
 const SECRET_BYTES_MIN: usize = 16;
@@ -48,13 +48,16 @@ impl FromStr for Secret {
     }
 }
 
-/// Governance as configured. It sets up a new cluster. From then on the cluster's own settings hold.
+/// Governance as configured. It sets up a new cluster. From then on the cluster's own settings hold, unless this server
+/// is given a stricter mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GovernanceConfig {
     /// Requests that need rights.
     pub mode: Mode,
-    /// True if `spine serve` is given no mode. It then takes any mode of its cluster, and founds a governed one.
-    pub follows_cluster: bool,
+    /// Origin of the mode.
+    pub mode_source: ModeSource,
+    /// True if a cluster that this server founds has public discovery.
+    pub public_discovery: bool,
     /// True if refusals are only counted and logged.
     pub dry_run: bool,
     /// Secret of the first management token.
@@ -67,8 +70,31 @@ pub struct GovernanceConfig {
     pub kubernetes_token_file: Option<PathBuf>,
 }
 
+/// Origin of a server's access mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ModeSource {
+    /// `spine serve` is given no mode. It takes any mode of its cluster, and founds a governed one.
+    Cluster,
+    /// The command has a default, or an identity has stored the mode. That is only for the founding.
+    #[default]
+    Founding,
+    /// A flag, a variable or the file gives the mode.
+    Given,
+}
+
 impl GovernanceConfig {
-    pub(super) fn resolve(command: super::Mode, options: &Options) -> Result<Self, ConfigError> {
+    pub(super) fn resolve(
+        command: super::Mode,
+        options: &Options,
+        is_given: bool,
+        identity: Option<&ServerIdentity>,
+    ) -> Result<Self, ConfigError> {
+        let mode_source = match options.governance {
+            None if command == super::Mode::Serve => ModeSource::Cluster,
+            _ if is_given => ModeSource::Given,
+            _ => ModeSource::Founding,
+        };
+        let has_stored_default = !is_given && identity.is_some_and(|it| it.settings.options.keep_discovery);
         let mode = match options.governance.as_deref() {
             None => Mode::Open,
             Some(word) => Mode::parse(word)
@@ -76,7 +102,8 @@ impl GovernanceConfig {
         };
         Ok(Self {
             mode,
-            follows_cluster: command == super::Mode::Serve && options.governance.is_none(),
+            mode_source,
+            public_discovery: mode_source == ModeSource::Cluster || has_stored_default,
             dry_run: options.governance_dry_run.unwrap_or_default(),
             management_token: management_token(options)?,
             root: options.governance_root.as_deref().map(read_root).transpose()?,
@@ -86,8 +113,8 @@ impl GovernanceConfig {
     }
 
     /// Mode of a cluster that this server founds.
-    fn founding_mode(&self) -> Mode {
-        if self.follows_cluster { Mode::Writes } else { self.mode }
+    pub(crate) fn founding_mode(&self) -> Mode {
+        if self.mode_source == ModeSource::Cluster { Mode::All } else { self.mode }
     }
 
     /// Settings for a node. The random numbers are for the id of the first management token.
@@ -98,6 +125,8 @@ impl GovernanceConfig {
         });
         ConfiguredGovernance {
             mode: self.founding_mode(),
+            public_discovery: self.public_discovery,
+            only_at_founding: self.mode_source != ModeSource::Given,
             dry_run: self.dry_run,
             management,
             root: self.root.map(PublicKey::to_bytes),

@@ -220,9 +220,9 @@ options! {
     pub peer_tls_name: Option<String>,
 
     /// Requests that need a credential. `open`: none, so every client that reaches a port may do everything.
-    /// `writes`: all writes. `all`: reads as well. It applies only when the cluster is created; `spine
-    /// governance mode` changes it later [default: the mode of the server's data; dev open; writes for init, and for
-    /// serve with a first management token; otherwise serve needs it]
+    /// `writes`: all writes. `all`: reads as well. A new cluster gets this mode; `spine governance mode` changes it later.
+    /// In a cluster with a lower mode, the server enforces this one on its own ports [default: the cluster's mode; a new
+    /// one gets `all --keep-discovery` from init, or from serve with a first management token; dev open]
     #[arg(long, env = "SPINE_GOVERNANCE", value_name = "open|writes|all", help_heading = ACCESS)]
     pub governance: Option<String>,
 

@@ -199,6 +199,14 @@ impl Call<'_> {
             addresses.map(|address| address.to_string()).collect()
         };
         let access = &state.governance().settings().content;
+        let mode = match self.newcomer.role {
+            _ if access.dry_run => Mode::Open,
+            // A linked cluster learns from this only whether everybody may find the services.
+            IdentityRole::Cluster if access.has_public_discovery() => Mode::Writes,
+            IdentityRole::Cluster | IdentityRole::Server | IdentityRole::Host | IdentityRole::Operator => {
+                access.mode
+            }
+        };
         let mut response = v1::EnrollResponse {
             datacenter: self.newcomer.datacenter.to_string(),
             ca_certificates: authority.roots(!state.members_with_old_ca().is_empty()),
@@ -206,8 +214,7 @@ impl Call<'_> {
             https_addresses: further("https"),
             etcd_urls: further(spine_etcd::ADDRESS_NAME),
             peer_addresses: state.members().map(|member| member.peer_address.to_string()).collect(),
-            // A server that is stricter than its cluster takes no writes, and a dry run checks nothing.
-            mode: if access.dry_run { Mode::Open } else { access.mode }.as_str().to_owned(),
+            mode: mode.as_str().to_owned(),
             recovery_key: state.identities().recovery().map(|it| it.public_key.clone()).unwrap_or_default(),
             restored_ms: authority.restored_at().0,
             vouchers_after_ms: authority

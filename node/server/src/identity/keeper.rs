@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use spine_core::{
     Command, Dialect, Feature, State,
-    access::{Mode, SecretHash},
+    access::SecretHash,
     identity::{ClusterCa, IdentityChange, IdentityRole, Invitation, Newcomer},
 };
 use spine_identity::{
@@ -51,8 +51,6 @@ pub(crate) struct Keeper {
     /// Names in its certificate.
     hosts: Vec<String>,
     current: Mutex<Current>,
-    /// Mode that the identity has stored, unless an option names another one.
-    stored_mode: Option<Mode>,
     node: OnceLock<RunningNode>,
 }
 
@@ -109,8 +107,6 @@ impl Keeper {
             world: world.clone(),
             node: OnceLock::new(),
             wrapping_key: identity.directory.wrapping_key()?,
-            stored_mode: Some(config.governance.mode)
-                .filter(|mode| identity.settings.options.governance.as_deref() == Some(mode.as_str())),
             identity,
             public_key,
         };
@@ -126,19 +122,6 @@ impl Keeper {
     /// True if an option names a sealing key, so that this server can't store another one.
     pub(super) fn has_given_seal_key(&self) -> bool {
         self.seal_keys != [self.identity.seal_key_file()]
-    }
-
-    /// Lets the server take writes in any mode, once its cluster has been in the stored one. That mode protects
-    /// the first start; a lower one after it is an operator's choice.
-    pub(crate) fn follow_mode(&self, RunningNode { registry, condition }: &RunningNode) -> Result<(), Error> {
-        let Some(stored) = self.stored_mode.filter(|_| !condition.follows_mode()) else { return Ok(()) };
-        let (state, file) = (registry.hub().newest(), self.identity.mode_reached_file());
-        let present = &state.governance().settings().content;
-        if !present.dry_run && (present.mode == stored || present.mode == Mode::All) || file.exists() {
-            update_private(&file, "")?;
-            condition.follow_mode();
-        }
-        Ok(())
     }
 
     /// CA with which this server signs.
@@ -171,8 +154,6 @@ impl Keeper {
             }
             tokio::time::sleep(FIRST_INTERVAL).await;
         }
-        // The loop repeats this, and logs its error.
-        let _ = self.follow_mode(&node);
         self.node.get_or_init(|| node);
     }
 
@@ -200,10 +181,7 @@ impl Keeper {
 
     /// Returns true if the ports must read their files again.
     fn update_files(&self) -> Result<bool, Obstacle> {
-        let followed = self.node.get().map_or(Ok(false), |node| {
-            self.follow_mode(node)?;
-            self.follow_ca(&*node.registry)
-        });
+        let followed = self.node.get().map_or(Ok(false), |node| self.follow_ca(&*node.registry));
         // The CA in the files still serves if the cluster's can't be opened.
         if self.renew_if_due()? { Ok(true) } else { followed }
     }

@@ -50,6 +50,9 @@ pub(crate) struct StoredOptions {
     pub(crate) name: Option<String>,
     pub(crate) datacenter: Option<String>,
     pub(crate) governance: Option<String>,
+    /// True if the stored mode is the default one, `all` with public discovery.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keep_discovery: bool,
     pub(crate) join: Vec<String>,
     log_engine: Option<String>,
     http_addr: Option<String>,
@@ -65,6 +68,7 @@ impl StoredOptions {
     /// Stores what it can of the given options, and returns the others.
     pub(crate) fn take(&mut self, given: Options) -> Options {
         let mut given = given.with_address_lists();
+        self.keep_discovery &= given.governance.is_none();
         let texts = [
             (&mut self.name, given.name.take()),
             (&mut self.datacenter, given.datacenter.take()),

@@ -55,7 +55,7 @@ pub(super) struct Host {
     upkeep: Upkeep,
     identity: Option<ServerIdentity>,
     /// Mode that `--governance` names, unless it is a dry run.
-    configured_mode: Mode,
+    least_mode: Mode,
     /// Allows one timed write at once. A disk that hangs then blocks one thread, and not one for each call.
     probing: Arc<Semaphore>,
 }
@@ -76,7 +76,13 @@ impl Host {
             peer_tls: node.peer_tls().cloned(),
             upkeep: Upkeep::new(config, &handles.data_dir),
             identity: config.identity.clone(),
-            configured_mode: if config.governance.dry_run { Mode::Open } else { config.governance.mode },
+            least_mode: if config.governance.mode_source == crate::config::ModeSource::Given
+                && !config.governance.dry_run
+            {
+                config.governance.mode
+            } else {
+                Mode::Open
+            },
             metrics: handles.metrics.clone(),
             clock: handles.clock.clone(),
             data_dir: handles.data_dir.clone(),
@@ -152,10 +158,11 @@ impl spine_native::Host for Host {
         let host_problems = HostProblems.ask(&state).value;
         let (short_sessions, short_sessions_total) = sessions::short(&state);
         let limit = self.registry.hub().memory().limit();
-        let least_mode = if self.condition.follows_mode() { Mode::Open } else { self.configured_mode };
         let missing_address = self.identity.as_ref().and_then(ServerIdentity::missing_address);
         v1::DiagnoseResponse {
-            least_mode: least_mode.as_str().to_owned(),
+            least_mode: self.least_mode.as_str().to_owned(),
+            awaits_public_discovery: state.awaits_public_discovery(),
+            future_refusals: self.registry.access().future_refusals(),
             missing_address: missing_address.map(|address| address.to_string()).unwrap_or_default(),
             memory: Some(v1::ServerMemory {
                 limit: limit.0,

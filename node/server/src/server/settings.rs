@@ -49,7 +49,7 @@ pub(super) fn starting(config: &Config, locations: &ServerLocations, node: &Node
         own: MemberView { member: member.into(), liveness: Liveness::default(), addresses },
         datacenter: node.datacenter.clone(),
         listeners: listeners(config, locations),
-        mode: config.governance.mode,
+        mode: config.governance.founding_mode(),
     }
 }
 

@@ -42,9 +42,12 @@ impl Setup {
                 draft.identity.settings.servers.clone_from(&founding.servers);
                 draft.identity.settings.expect = expect;
             }
-            // A stricter mode than that of a running cluster would refuse all writes.
-            let mode = if draft.has_cluster { "open" } else { "writes" };
-            draft.identity.settings.options.governance.get_or_insert_with(|| mode.to_owned());
+            let stored = &mut draft.identity.settings.options;
+            if stored.governance.is_none() {
+                // A running cluster keeps its mode.
+                stored.governance = Some(if draft.has_cluster { "open" } else { "all" }.to_owned());
+                stored.keep_discovery = !draft.has_cluster;
+            }
             draft.find_address(None)?;
             draft.check_mode()?;
             draft.check_move().await?;

@@ -1,29 +1,28 @@
 //! Checks of the mode, and of the credentials in use.
 
-use spine_client::proto as v1;
 use spine_core::WallTime;
 
 use super::{ClusterFacts, Finding, not_answered, or_ok};
 use crate::used_credentials::describe;
 
-/// Checks that each server takes writes in the cluster's mode, that no dry run exposes secrets, and that a
+/// Checks that no server enforces a stricter mode than the cluster, that no dry run exposes secrets, and that a
 /// cluster with identities enforces a mode.
 pub(super) fn mode(facts: &ClusterFacts) -> Vec<Finding> {
     const CHECK: &str = "mode";
     let Ok(present) = &facts.governance else { return Vec::new() };
-    let mode = if present.dry_run { v1::GovernanceMode::Open } else { present.mode() };
+    let enforced = crate::governance::enforced(present);
     let stricter =
-        facts.reached().filter(|(_, reached)| !crate::governance::takes_writes(&reached.answer, mode));
+        facts.reached().filter(|(_, reached)| crate::governance::is_stricter(&reached.answer, &enforced));
     let mut findings: Vec<_> = stricter
         .map(|(name, reached)| {
             let least = &reached.answer.least_mode;
             let measured =
-                format!("it has --governance {least}, and takes no writes in the cluster's lower mode");
-            Finding::fail(
+                format!("it has --governance {least}, but the cluster's mode is lower, so other servers may allow more");
+            Finding::warn(
                 CHECK,
                 name,
                 measured,
-                format!("run `spine governance mode {least}`, or restart it with a lower one"),
+                format!("run `spine governance mode {least}`, or restart it without that option"),
             )
         })
         .collect();
@@ -37,15 +36,15 @@ pub(super) fn mode(facts: &ClusterFacts) -> Vec<Finding> {
             CHECK,
             "",
             format!("a dry run lets everybody who reaches the cluster read its secrets ({exposed})"),
-            "end it with `spine governance mode writes` or `all`, and then replace the secrets",
+            "end it with `spine governance mode all --keep-discovery`, and then replace the secrets",
         ));
-    } else if mode == v1::GovernanceMode::Open && facts.ca.as_ref().is_ok_and(|ca| ca.generation > 0) {
+    } else if !enforced.is_enforced() && facts.ca.as_ref().is_ok_and(|ca| ca.generation > 0) {
         let measured = "the cluster has identities, but everybody who reaches it may do everything";
         findings.push(Finding::warn(
             CHECK,
             "",
             measured,
-            "give programs credentials, and run: spine governance mode writes",
+            "give programs credentials, and run: spine governance mode all --keep-discovery",
         ));
     }
     findings

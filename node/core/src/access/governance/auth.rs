@@ -53,6 +53,7 @@ impl Governance {
             AuthChange::Disable if settings.mode == Mode::Open => {}
             AuthChange::Disable => {
                 settings.mode = Mode::Open;
+                settings.public_discovery = false;
                 settings.dry_run = false;
                 self.set_settings(index, settings);
                 self.logins_from = self.auth_revision() + 1;

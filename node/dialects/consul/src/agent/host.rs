@@ -6,15 +6,15 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use http::StatusCode;
 use spine_core::{
     AGENT_STOPPED, AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey,
-    CheckKind, CheckUpdate, Command, Deregister, ExistingChecks, Feature, HostRows, HostView, Index,
+    CheckKind, CheckUpdate, Command, Deregister, Dialect, ExistingChecks, Feature, HostRows, HostView, Index,
     Instance, NodeDefinition, NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status,
     Target, Thresholds, Ttl, UpdateSource,
-    access::{Access, Need, Resource},
+    access::{Access, Mode, Need, Resource},
     catalog::HostRowId,
     health::HOST_CONTACT,
     host_lease_output,
 };
-use spine_registry::read::Read;
+use spine_registry::{Context, read::Read};
 
 use super::{host_timing, sender::agents_need, server_list};
 use crate::{
@@ -257,7 +257,7 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
 /// rows that are newer than its index.
 pub(crate) async fn state(call: Call) -> HandlerResult {
     let found = call.query(&HostRows(agents_node(&call)?)).await?;
-    let mut state = found.value.map(|host| host_state(host, call.datacenter()));
+    let mut state = found.value.map(|host| host_state(host, &call));
     if call.params.has("changes")
         && let (Some(state), Some((seen, _))) = (&mut state, call.params.wait()?)
     {
@@ -266,7 +266,7 @@ pub(crate) async fn state(call: Call) -> HandlerResult {
     Ok(call.json(&state).with_all(found.headers))
 }
 
-fn host_state(host: HostView, datacenter: &str) -> HostState<Arc<Instance>, Arc<Check>> {
+fn host_state(host: HostView, call: &Call) -> HostState<Arc<Instance>, Arc<Check>> {
     let removed = host.tombstones.map(|tombstones| {
         let mut removed = Removed::default();
         for id in tombstones {
@@ -277,6 +277,9 @@ fn host_state(host: HostView, datacenter: &str) -> HostState<Arc<Instance>, Arc<
         }
         removed
     });
+    let stranger = call.registry().newest_view(&Context::new(Dialect::Consul));
+    let settings = stranger.access_settings();
+    let is_public = |resource| stranger.is_public(&Need::all(Access::Read, resource));
     HostState {
         node_id: host.node.definition.id.clone(),
         address: host.node.definition.address.clone(),
@@ -284,8 +287,9 @@ fn host_state(host: HostView, datacenter: &str) -> HostState<Arc<Instance>, Arc<
         instances: host.instances,
         checks: host.checks,
         removed,
-        mode: host.mode,
-        datacenter: datacenter.into(),
+        mode: if settings.dry_run { Mode::Open } else { settings.mode },
+        public_discovery: is_public(Resource::Service) && is_public(Resource::Node),
+        datacenter: call.datacenter().into(),
         digest: None,
     }
 }

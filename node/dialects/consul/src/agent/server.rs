@@ -4,10 +4,13 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use serde::Serialize;
 use serde_json::json;
-use spine_core::{Dialect, MemberStatus, MemberView, Members, NodeName, NodeServices};
+use spine_core::{
+    Dialect, MemberStatus, MemberView, Members, NodeName, NodeServices,
+    access::{Access, Mode, Need, Resource},
+};
 use spine_registry::{
     read::Read,
-    registry::{Context, NodeStatus, Role},
+    registry::{Consistency, Context, NodeStatus, Role},
 };
 
 use super::listeners::Listeners;
@@ -18,6 +21,9 @@ use crate::{
     forbidden,
     params::Params,
 };
+
+/// Parts of the description that public discovery doesn't show.
+const SETTINGS: [&str; 2] = ["DebugConfig", "Stats"];
 
 /// Describes this server. Clients depend on `Config.Version`, so it is the supported Consul release.
 ///
@@ -33,11 +39,25 @@ pub(crate) async fn itself(call: Call) -> HandlerResult {
 }
 
 async fn describe(call: &Call) -> HandlerResult {
-    call.require_agent(&call.node()?)?;
-    let members = call.query_local(&Members).await?;
-    if let Some(host) = call.host()? {
-        return itself_as_host(call, &host, members.len()).await;
+    let node = call.node()?;
+    let view = call.registry().newest_view(&call.context(Consistency::Stale));
+    let need = |resource| Need::named(Access::Read, resource, node.as_str());
+    let is_public = !view.has_right(&need(Resource::Agent)) && view.is_public(&need(Resource::Node));
+    if !is_public && view.access_settings().mode == Mode::All {
+        call.require_agent(&node)?;
     }
+    let members = call.query_local(&Members).await?;
+    let mut wire = match call.host()? {
+        Some(host) => itself_as_host(call, &host, members.len()).await?,
+        None => itself_as_server(call, &members)?,
+    };
+    if is_public && let Some(fields) = wire.as_object_mut() {
+        fields.retain(|name, _| !SETTINGS.contains(&name.as_str()));
+    }
+    Ok(call.json(&wire))
+}
+
+fn itself_as_server(call: &Call, members: &[MemberView]) -> Result<serde_json::Value, Failure> {
     let status = call.registry().status();
     let name = &call.settings().node;
     let own = members.iter().find(|view| view.member.name == *name);
@@ -46,9 +66,9 @@ async fn describe(call: &Call) -> HandlerResult {
     let node = view.ask(&NodeServices { node: name.as_str().into() })?.value;
     let meta = node.map(|found| found.node.definition.meta.clone()).unwrap_or_default();
     let mut wire = description(name, own, call.datacenter(), &call.settings().version);
-    wire["Stats"] = stats(&status, &members);
+    wire["Stats"] = stats(&status, members);
     wire["Meta"] = json!(meta);
-    Ok(call.json(&call.settings().host.listeners().add_to(wire)))
+    Ok(call.settings().host.listeners().add_to(wire))
 }
 
 /// Part of a server's description that follows from its row among the members.
@@ -86,7 +106,7 @@ pub(super) fn description(
 }
 
 /// Describes the host whose agent sent the request.
-async fn itself_as_host(call: &Call, host: &NodeName, servers: usize) -> HandlerResult {
+async fn itself_as_host(call: &Call, host: &NodeName, servers: usize) -> Result<serde_json::Value, Failure> {
     let query = NodeServices { node: host.as_str().into() };
     let found = call.query_local(&query).await?;
     let node = found.map(|found| found.node);
@@ -116,7 +136,7 @@ async fn itself_as_host(call: &Call, host: &NodeName, servers: usize) -> Handler
         "Stats": { "consul": { "server": "false", "known_servers": servers.to_string() } },
         "Meta": node.as_ref().map(|node| &node.definition.meta),
     });
-    Ok(call.json(&Listeners::of_host(call).add_to(wire)))
+    Ok(Listeners::of_host(call).add_to(wire))
 }
 
 /// Fixed build date. Real dates would make builds irreproducible.

@@ -99,7 +99,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     if is_large {
         // The query itself checks the right only after it has compiled the chain.
         let need = Need::named(Access::Read, Resource::Service, &query.0.service);
-        requested.view.require(need)?;
+        requested.view.require_for_lookup(need)?;
     }
     let client = requested.view.client();
     let respond = move || {

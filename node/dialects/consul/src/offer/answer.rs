@@ -6,8 +6,9 @@ use std::sync::Arc;
 use axum::{extract::Request, response::Response};
 use http::HeaderValue;
 use spine_core::{
-    Check, CheckDefinition, Command, Dialect, ExistingChecks, Instance, NodeDefinition, NodeName,
-    RULES_KNOWN, Register, Registration, WallTime,
+    Check, CheckDefinition, Command, Dialect, ExistingChecks, GovernanceChange, GovernanceUpdate, Instance,
+    NodeDefinition, NodeName, RULES_KNOWN, Register, Registration, WallTime,
+    access::{AccessSettings, Mode},
 };
 use spine_registry::{Context, Registry, local::Local};
 
@@ -26,6 +27,8 @@ pub struct HostDescription {
     pub instances: Vec<Arc<Instance>>,
     /// Its checks.
     pub checks: Vec<Arc<Check>>,
+    /// False if the sender may see only the part of `agent/self` that public discovery shows.
+    pub shows_settings: bool,
 }
 
 /// Answers a read below `/v1/agent/`. The caller has left out what the sender may not read.
@@ -65,6 +68,12 @@ pub async fn answer(host: HostDescription, mut request: Request) -> Response {
     for command in commands {
         // A row that no catalog accepts, such as a check of a missing service, isn't shown.
         let _ = local.propose(&cx, command).await;
+    }
+    if !host.shows_settings && request.uri().path() == "/v1/agent/self" {
+        let mut settings = AccessSettings::default();
+        (settings.mode, settings.public_discovery) = (Mode::All, true);
+        let update = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));
+        let _ = local.propose(&cx, Command::Governance(update.into())).await;
     }
     if let Ok(name) = HeaderValue::from_str(host.name.as_str()) {
         request.headers_mut().insert(HOST, name);

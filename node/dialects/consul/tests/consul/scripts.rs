@@ -155,11 +155,12 @@ impl Runner for Script {
                 args.reject_next()?;
                 self.change(Change::RulesRaise(level))
             }
-            // Requires credentials, or no longer: governance open|writes|all
+            // Requires credentials, or no longer: governance open|writes|all [keep-discovery=true]
             "governance" => {
                 let mode = args.next_pos().ok_or("mode not given")?.to_owned();
+                let public_discovery = args.take_key("keep-discovery").is_some();
                 args.reject_next()?;
-                self.govern(Mode::parse(&mode).ok_or("unknown mode")?)
+                self.govern(Mode::parse(&mode).ok_or("unknown mode")?, public_discovery)
             }
             // Signs a JWT: jwt NAME CLAIMS
             "jwt" => {
@@ -197,9 +198,9 @@ impl Runner for Script {
 }
 
 impl Script {
-    fn govern(&mut self, mode: Mode) -> Result<String, Box<dyn Error>> {
+    fn govern(&mut self, mode: Mode, public_discovery: bool) -> Result<String, Box<dyn Error>> {
         let mut settings = AccessSettings::default();
-        settings.mode = mode;
+        (settings.mode, settings.public_discovery) = (mode, public_discovery);
         let update = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));
         self.change(Change::Governance(Box::new(update)))
     }

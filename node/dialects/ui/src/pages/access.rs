@@ -20,9 +20,10 @@ pub(super) fn overview(visit: &Visit) -> PageResult {
         Mode::Open => "everybody who reaches a port may do everything",
         _ if settings.dry_run => "dry run, in which refusals are only counted and logged",
         Mode::Writes => "every write needs a credential",
+        Mode::All if settings.public_discovery => "everybody finds services, and all else needs a credential",
         Mode::All => "every request needs a credential",
     };
-    page.paragraph(text(format!("Mode {}: {meaning}.", settings.mode.as_str())));
+    page.paragraph(text(format!("Mode {}: {meaning}.", settings.mode_words())));
     match visit.ask(&GovernanceTables) {
         Ok(tables) => {
             add_authorities(&mut page, visit, &tables);

@@ -3,7 +3,7 @@
 
 use http::StatusCode;
 use spine_core::{
-    GovernanceStatus, GovernanceStatusView, GovernanceTables, Status,
+    GovernanceTables, Status,
     access::{Access, Decision, Mode, Need, Reason, Resource},
 };
 
@@ -23,12 +23,15 @@ pub(crate) fn login(visit: &Visit) -> Page {
 /// Replaces a page by the login form if the page has nothing to show for want of a valid credential. Pages
 /// that the anonymous token may read stay.
 pub(crate) fn or_login(visit: &Visit, page: Page) -> Page {
-    let restricts_reads =
-        |status: GovernanceStatusView| status.settings.mode == Mode::All && !status.settings.dry_run;
-    let is_shown = page.has_content() && page.code != StatusCode::FORBIDDEN;
-    if is_shown
+    let settings = visit.view.access_settings();
+    // Under public discovery, an empty list of services is the truth.
+    let is_catalog =
+        matches!(visit.path.section(), PagePath::Overview | PagePath::Services | PagePath::Nodes);
+    let is_complete = page.has_content() || settings.has_public_discovery() && is_catalog;
+    if is_complete && page.code != StatusCode::FORBIDDEN
         || visit.path.section() == PagePath::Unknown
-        || !visit.ask(&GovernanceStatus).is_ok_and(restricts_reads)
+        || settings.mode != Mode::All
+        || settings.dry_run
     {
         return page;
     }

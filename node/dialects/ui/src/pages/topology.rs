@@ -223,7 +223,7 @@ pub(super) fn topology_link(visit: &Visit, name: &ServiceName) -> Piece {
 
 /// Pages ask this before they read a neighbour, because each refused query is counted and logged.
 pub(crate) fn may_read_service(visit: &Visit, name: &ServiceName) -> bool {
-    visit.view.would_allow(&service_need(name))
+    visit.view.has_right(&service_need(name))
 }
 
 fn service_need(name: &ServiceName) -> Need {

@@ -243,7 +243,7 @@ impl<'a> OwnReader<'a> {
         for name in listeners {
             let (service, port) = name.split_once(':').unwrap_or((name, ""));
             // The client asked for this service itself, so it is told why it doesn't get it.
-            self.client.require(Need::named(Access::Read, Resource::Service, service))?;
+            self.client.require_for_lookup(Need::named(Access::Read, Resource::Service, service))?;
             if let Some(upstream) =
                 self.upstream(service, port, ClientKind::Grpc, UpstreamSettings::default())?
             {
@@ -312,9 +312,15 @@ impl<'a> OwnReader<'a> {
             Err(error) => Err(error.to_string()),
         };
         let readable = built.and_then(|built| {
+            // Public discovery shows no header that a route matches or sets.
+            let has_headers = built.config.entries.values().any(|row| {
+                matches!(row.content.kind, ConfigKind::ServiceRouter | ConfigKind::ServiceSplitter)
+                    && row.content.text.contains("Header")
+            });
+            let require = if has_headers { View::require } else { View::require_for_lookup };
             for service in built.services.iter().map(AsRef::as_ref).chain([service]) {
                 let need = Need::named(Access::Read, Resource::Service, service);
-                if let Err(error) = self.client.require(need) {
+                if let Err(error) = require(self.client, need) {
                     // Another chain may lead to services that the client may read.
                     self.part.interest.extend_from_slice(&built.config.interest);
                     return Err(error.to_string());

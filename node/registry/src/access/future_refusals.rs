@@ -1,0 +1,73 @@
+//! Readers that public discovery will refuse, noted while a cluster awaits it. `spine upgrade status` names them.
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use parking_lot::Mutex;
+use spine_core::{
+    State, Topic,
+    access::{Need, Resource},
+};
+
+use super::{AccessControl, Sender, principal};
+use crate::limits::FUTURE_REFUSALS_MAX;
+
+/// First need that each reader lacks, by the reader's description.
+#[derive(Default)]
+pub(super) struct FutureRefusals(Mutex<BTreeMap<String, Need>>);
+
+impl AccessControl {
+    /// Readers since this server's start that will be refused, each with a right that it lacks.
+    pub fn future_refusals(&self) -> Vec<String> {
+        let readers = self.future_refusals.0.lock();
+        readers.iter().map(|(reader, need)| format!("{reader}, which may not {need}")).collect()
+    }
+
+    /// Notes the sender of a query with this interest, if it will be refused.
+    pub(crate) fn note_future_reads(&self, state: &State, sender: Sender<'_>, interest: &[Topic]) {
+        // Many lookups wait for these two topics, although they show nothing private.
+        let is_exact = |topic: &&Topic| !matches!(topic, Topic::All | Topic::ConfigEntries);
+        self.note_future_needs(
+            state,
+            sender,
+            interest.iter().filter(is_exact).filter_map(Topic::private_need),
+        );
+    }
+
+    /// Notes the sender of a request with these needs, if it will be refused.
+    pub(super) fn note_future_needs(
+        &self,
+        state: &State,
+        sender: Sender<'_>,
+        needs: impl Iterator<Item = Need>,
+    ) {
+        if !state.awaits_public_discovery() || sender.dialect.is_cluster() {
+            return;
+        }
+        // Without an address the server itself reads, as for DNS.
+        let Some(peer) = sender.peer else { return };
+        let mode = state.governance().settings().content.mode;
+        // The others stay public, or already need a right.
+        let will_close = |need: &Need| {
+            !mode.requires(need)
+                && !matches!(need.resource, Resource::Service | Resource::Node | Resource::Query)
+        };
+        let mut needs = needs.filter(will_close).peekable();
+        if needs.peek().is_none() {
+            return;
+        }
+        let holder = self.holders.find(state, sender);
+        let principal = principal(&holder).ok();
+        let Some(need) = needs.find(|need| !principal.is_some_and(|it| it.rules.allows_any(need))) else {
+            return;
+        };
+        let host = peer.parse().map_or_else(|_| peer.to_string(), |peer: SocketAddr| peer.ip().to_string());
+        let reader = match self.name_of(state, sender) {
+            Some(name) => format!("{name} at {host}"),
+            None => format!("a client without a valid credential at {host}"),
+        };
+        let mut readers = self.future_refusals.0.lock();
+        if readers.len() < FUTURE_REFUSALS_MAX {
+            readers.entry(reader).or_insert(need);
+        }
+    }
+}
