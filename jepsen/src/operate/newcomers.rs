@@ -90,7 +90,7 @@ impl Scenario {
         self.must(OPERATOR, &use_token)?;
 
         let ends_tokens: bool = self.rng.random();
-        let option = if ends_tokens { " --end-tokens" } else { "" };
+        let option = if ends_tokens { " --end-management" } else { " --keep-management" };
         let said = self.type_as_operator(
             &format!("spine identity revoke operator {name}{option}"),
             Repetition::Succeeds,

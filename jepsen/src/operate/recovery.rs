@@ -126,7 +126,7 @@ impl Scenario {
             self.model.hosts.remove(&host);
         }
         for operator in &self.model.operators - &before.operators {
-            self.must(OPERATOR, &format!("spine identity revoke operator {operator}"))?;
+            self.must(OPERATOR, &format!("spine identity revoke operator {operator} --keep-management"))?;
             self.model.operators.remove(&operator);
         }
         for host in &before.hosts - &self.model.hosts {

@@ -31,6 +31,8 @@ use super::{
 };
 
 const KIND: &str = "ingress-gateway";
+/// Value of `--jwt-audience` that turns the check off.
+const ANY_AUDIENCE: &str = "any";
 
 /// Arguments of `spine gateway`.
 #[derive(Args, Debug)]
@@ -51,13 +53,13 @@ pub struct Gateway {
     /// File with the private key of that certificate
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Require a JWT of this issuer
+    /// Require a JWT of this issuer. Needs --jwt-audience
     #[arg(long, value_name = "ISSUER", requires_all = ["jwks", "routes"])]
     jwt_issuer: Option<String>,
     /// Public keys of the issuer, as a JWKS document
     #[arg(long, value_name = "FILE|URL", requires = "jwt_issuer")]
     jwks: Option<String>,
-    /// Accepted audience of a JWT; may be repeated [default: any]
+    /// Accepted audience of a JWT; may be repeated. `any` also accepts JWTs that were issued for other applications
     #[arg(long, value_name = "AUDIENCE", requires = "jwt_issuer")]
     jwt_audience: Vec<String>,
     /// Ask this service about each request, which goes on if the answer is 200
@@ -118,16 +120,18 @@ impl Gateway {
         stored: Option<ConfigEntry>,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let (name, mut entry, provider) = (self.name.as_str(), self.entry()?, self.jwt_provider()?);
+        let (name, mut entry, mut provider) = (self.name.as_str(), self.entry()?, self.jwt_provider()?);
         let stored_provider = match &provider {
             Some(_) => client.mesh.get_config("jwt-provider", name).await?,
             None => None,
         };
         let [old, old_provider] =
             [&stored, &stored_provider].map(|it| it.as_ref().map(content).unwrap_or_default());
+        if let Some(provider) = &mut provider {
+            provider["Audiences"] = self.audiences(&old_provider)?.into();
+        }
         losses::keep_tls_limits(&old, &mut entry);
-        let drops_audiences = !says_nothing(&old_provider["Audiences"]) && self.jwt_audience.is_empty();
-        for warning in self.consent.check(&old, &entry, drops_audiences).map_err(Failure::GuardFailed)? {
+        for warning in self.consent.check(&old, &entry).map_err(Failure::GuardFailed)? {
             writeln!(streams.err, "warning: {warning}")?;
         }
         let provider_index = match provider {
@@ -224,7 +228,25 @@ impl Gateway {
         Ok(json!({"Kind": KIND, "Name": self.name.as_str(), "Listeners": [listener]}))
     }
 
-    /// Entry for the issuer of JWTs. It has the gateway's name.
+    /// Audiences that the provider accepts. Empty for any.
+    fn audiences(&self, stored: &Value) -> Result<&[String], Failure> {
+        // A gateway stores its options at each start. Those that are stored already must not keep it from starting.
+        let stays =
+            || stored["Issuer"].as_str() == self.jwt_issuer.as_deref() && says_nothing(&stored["Audiences"]);
+        match &self.jwt_audience[..] {
+            [only] if only == ANY_AUDIENCE => Ok(&[]),
+            [] if !stays() => Err(Failure::Usage(format!(
+                "the gateway would accept JWTs that were issued for other applications; give --jwt-audience with the \
+                 claim aud of yours, or --jwt-audience {ANY_AUDIENCE}"
+            ))),
+            several if several.iter().any(|audience| audience == ANY_AUDIENCE) => {
+                Err(Failure::Usage(format!("give either audiences or --jwt-audience {ANY_AUDIENCE}")))
+            }
+            given => Ok(given),
+        }
+    }
+
+    /// Entry for the issuer of JWTs, without its audiences. It has the gateway's name.
     fn jwt_provider(&self) -> Result<Option<Value>, Failure> {
         let Some(keys) = &self.jwks else {
             return Ok(None);
@@ -240,7 +262,6 @@ impl Gateway {
             "Kind": "jwt-provider",
             "Name": self.name.as_str(),
             "Issuer": self.jwt_issuer,
-            "Audiences": self.jwt_audience,
             "JSONWebKeySet": keys,
         })))
     }

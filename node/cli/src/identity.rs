@@ -1,6 +1,7 @@
 //! `spine identity`: lists and revokes the servers, hosts and operators that have joined.
 
 pub(crate) mod departure;
+mod ending;
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -8,7 +9,10 @@ use spine_client::{Client, Error, proto as v1};
 use spine_core::WallTime;
 use spine_identity::Role;
 
-use self::departure::{Departure, Ending, KeptGrants};
+use self::{
+    departure::{Departure, KeptGrants},
+    ending::{Ending, Management},
+};
 use crate::{
     Connection, Printing, Streams,
     effects::{self, Consent, Planned},
@@ -46,10 +50,17 @@ struct Revoke {
     name: String,
     #[command(flatten)]
     kept: KeptGrants,
-    /// Delete the tokens that they have made, too
+    /// End the tokens and authorities that they have made and that can obtain every right. Those of applications stay
+    #[arg(long)]
+    end_management: bool,
+    /// Keep those tokens and authorities, unless one of the next two options ends them. If there are any, you must
+    /// choose
+    #[arg(long, conflicts_with = "end_management")]
+    keep_management: bool,
+    /// Delete all tokens that they have made, too
     #[arg(long)]
     end_tokens: bool,
-    /// Revoke the authorities that they have registered, too, with all their grants
+    /// Revoke all authorities that they have registered, too, with all their grants
     #[arg(long)]
     end_authorities: bool,
     /// Change nothing, and name all that stems from them
@@ -92,8 +103,8 @@ impl Revoke {
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let (name, has_options) =
-            (&self.name, self.end_tokens || self.end_authorities || self.dry_run || !self.kept.is_empty());
+        let name = &self.name;
+        let has_options = self.ending() != Ending::default() || self.dry_run || !self.kept.is_empty();
         let role = match self.role {
             RevokedRole::Server => {
                 return Err(Failure::Usage(format!(
@@ -120,12 +131,11 @@ impl Revoke {
             }
             RevokedRole::Host => Role::Host,
             RevokedRole::Cluster => Role::Cluster,
-            RevokedRole::Operator => match Departure::read(connection, client, name).await {
-                Ok(departure) => return self.revoke_human(&departure, client, streams).await,
-                // Servers before release 0.6.0 know nothing more about an operator.
-                Err(Error::Refused(refusal)) if !has_options && !refusal.not_found => Role::Operator,
-                Err(error) => return Err(Failure::or_not_found(error)),
-            },
+            RevokedRole::Operator => {
+                let departure =
+                    Departure::read(connection, client, name).await.map_err(Failure::or_not_found)?;
+                return self.revoke_human(&departure, client, streams).await;
+            }
         };
         let lost = match role {
             // Its instances fail when its lease ends, which hits the same callers as a maintenance.
@@ -138,6 +148,15 @@ impl Revoke {
         Consent { yes: self.yes }.ask(client, streams, lost).await?;
         client.identities().revoke(role.into(), name).await.map_err(Failure::or_not_found)?;
         Ok(writeln!(streams.out, "revoked the {} {name}", role.as_str())?)
+    }
+
+    fn ending(&self) -> Ending {
+        let management = match (self.end_management, self.keep_management) {
+            (true, _) => Management::End,
+            (false, true) => Management::Keep,
+            (false, false) => Management::Undecided,
+        };
+        Ending { tokens: self.end_tokens, authorities: self.end_authorities, management }
     }
 
     async fn revoke_human(
@@ -153,8 +172,10 @@ impl Revoke {
                 self.name
             )));
         }
-        let ending = Ending { tokens: self.end_tokens, authorities: self.end_authorities };
-        let kept = departure.kept(&self.kept)?;
+        let (ending, kept) = (self.ending(), departure.kept(&self.kept)?);
+        if !self.dry_run {
+            departure.check_decided(ending, streams)?;
+        }
         let mut effects = departure.ending_grants(&kept);
         effects.extend(departure.ending_credentials(ending));
         streams.announce(&effects, self.yes || self.dry_run)?;

@@ -1,7 +1,7 @@
 //! Items that `spine apply` and `spine mirror import` write: their kinds and names, and the requests that
 //! check, write and delete objects.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
 use serde::{
     Deserialize,
@@ -18,7 +18,7 @@ use spine_core::{
 };
 use spine_model::{
     names::is_same,
-    objects::{BindingRule, Policy, Stored},
+    objects::{Policy, Stored},
     rules::decode_rules,
 };
 
@@ -154,11 +154,6 @@ impl ObjectWrite {
 
 /// Explains each part of a written object that has no effect or a surprising one, in a sentence.
 pub(crate) fn warnings(response: &v1::PutObjectResponse) -> impl Iterator<Item = String> {
-    let rule = response.object.as_ref().filter(|_| response.changed).and_then(stored::<BindingRule>);
-    let claims = rule.map(|rule| claims_only_excluded(&rule.object.selector)).unwrap_or_default();
-    let of_selector = claims.into_iter().map(|claim| {
-        format!("the selector also admits a login that lacks {claim}; to require it, add: and {claim} is not empty")
-    });
     let of_fields = response.ignored_fields.iter().map(|path| {
         let reason = match path.split('[').next().unwrap_or_default() {
             "Rules" | "ServiceIdentities" | "NodeIdentities" | "TemplatedPolicies" => {
@@ -174,7 +169,7 @@ pub(crate) fn warnings(response: &v1::PutObjectResponse) -> impl Iterator<Item =
     let of_method = object.filter(|it| lacks_audience(&it.object)).map(|_| {
         "without BoundAudiences (--audience), pods log in with tokens that are valid for the Kubernetes API".to_owned()
     });
-    of_fields.chain(of_selector).chain(of_method).chain(response.warnings.clone())
+    of_fields.chain(of_method).chain(response.warnings.clone())
 }
 
 /// True for an auth method of Kubernetes that takes the pods' own tokens.
@@ -182,27 +177,6 @@ fn lacks_audience(method: &Value) -> bool {
     let mut config = method["Config"].as_object().into_iter().flatten();
     method["Type"] == "kubernetes"
         && !config.any(|(name, list)| is_same(name, "BoundAudiences") && !list[0].is_null())
-}
-
-/// Claims of which a selector says only what they must not be. A missing claim counts as empty, and so passes.
-fn claims_only_excluded(selector: &str) -> Vec<String> {
-    let spaced = selector.replace("!=", " != ").replace("==", " == ").replace(['(', ')'], " ");
-    let words: Vec<_> = spaced.split_whitespace().collect();
-    let excluded = words.windows(3).filter_map(|part| match *part {
-        [_, "!=", "\"\""] => None,
-        [claim, "!=", _] | [claim, "not", "matches" | "contains"] | ["not", "in", claim] => Some(claim),
-        _ => None,
-    });
-    let excluded: Vec<_> = excluded.collect();
-    let count = |words: &[&str], claim: &str| words.iter().filter(|word| **word == claim).count();
-    let claims = excluded.iter().filter(|claim| match claim.split_once('.') {
-        Some((group @ ("value" | "list"), name)) => {
-            count(&words, claim) == count(&excluded, claim)
-                && !selector.contains(&format!("{name:?} in {group}"))
-        }
-        _ => false,
-    });
-    claims.map(|claim| (*claim).to_owned()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Names the rules of a written policy that do less than they seem to.
@@ -251,28 +225,12 @@ pub(crate) async fn delete_object(
 mod tests {
     use serde_json::json;
 
-    use super::{claims_only_excluded, lacks_audience};
+    use super::lacks_audience;
 
     #[test]
     fn only_a_method_of_kubernetes_without_an_audience_lacks_one() {
         assert!(lacks_audience(&json!({"Type": "kubernetes", "Config": {"BoundAudiences": []}})));
         assert!(!lacks_audience(&json!({"Type": "kubernetes", "Config": {"bound_audiences": ["spine"]}})));
         assert!(!lacks_audience(&json!({"Name": "web"})));
-    }
-
-    #[test]
-    fn a_claim_that_a_selector_only_excludes_is_found() {
-        for (selector, expected) in [
-            ("value.team != intern", "value.team"),
-            ("(value.team!=a and value.team != b) and value.repo == shop", "value.team"),
-            ("interns not in list.groups and value.team not matches x", "list.groups value.team"),
-            ("value.team != intern and value.team is not empty", ""),
-            (r#""team" in value and value.team != intern"#, ""),
-            (r#"value.team != "" and value.team != intern"#, ""),
-            (r#""team" not in value"#, ""),
-            ("serviceaccount.name != default", ""),
-        ] {
-            assert_eq!(claims_only_excluded(selector).join(" "), expected, "{selector}");
-        }
     }
 }

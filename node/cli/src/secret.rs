@@ -41,7 +41,7 @@ enum SecretCommand {
         #[arg(long, value_name = "NUMBER")]
         version: Option<u64>,
     },
-    /// List the secrets that you may read, without their values
+    /// List the secrets that you may read or list, without their values
     List {
         /// Only secrets whose names begin like this
         #[arg(default_value = "")]
@@ -59,6 +59,9 @@ enum SecretCommand {
     Delete {
         /// Name of the secret
         name: String,
+        /// Don't ask. Without a terminal, nothing is deleted unless this is given
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -125,7 +128,10 @@ impl Secret {
                     "note: readers get the new value from now on; set it in whatever checks it, such as the database"
                 )?)
             }
-            SecretCommand::Delete { name } => {
+            SecretCommand::Delete { name, yes } => {
+                if !yes {
+                    confirm_deletion(streams, &name)?;
+                }
                 if !secrets.delete(&name).await? {
                     return Err(missing(&name, None));
                 }
@@ -151,6 +157,17 @@ impl Put {
         }
         Ok(value)
     }
+}
+
+/// Asks before a deletion. Unlike a key, a secret has no history from which it could be restored.
+fn confirm_deletion(streams: &mut Streams<'_>, name: &str) -> Result<(), Failure> {
+    if !streams.has_person() {
+        return Err(Failure::Usage(format!(
+            "this would delete all versions of {name:?} for good; to do that, add --yes"
+        )));
+    }
+    let agreed = streams.confirm(&format!("Delete all versions of {name:?} for good?"))?;
+    agreed.then_some(()).ok_or_else(|| Failure::Other("nothing was changed".into()))
 }
 
 fn stored(streams: &mut Streams<'_>, format: Format, name: &str, version: u64) -> Result<(), Failure> {

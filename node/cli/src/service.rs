@@ -12,8 +12,9 @@ use spine_client::{
     Client, Registration,
     proto::{self as v1, check_definition::Kind},
 };
+use spine_core::access::names_loopback;
 
-use self::placement::{Placement, is_foreign, is_loopback};
+use self::placement::{Placement, is_foreign};
 use super::{
     Connection, Format, Printing, Streams, duration,
     effects::{self, Consent},
@@ -302,7 +303,7 @@ async fn register(
     let has_nodes_address = arguments.node.is_empty() && arguments.address.is_empty();
     let Check { http, tcp, grpc, .. } = &arguments.check;
     let probes_named_nodes_loopback =
-        !arguments.node.is_empty() && [http, tcp, grpc].into_iter().flatten().any(|it| is_loopback(it));
+        !arguments.node.is_empty() && [http, tcp, grpc].into_iter().flatten().any(|it| names_loopback(it));
     let request = v1::RegisterRequest::from(registration(arguments));
     let v1::Service { name, id, port, .. } = request.service.clone().unwrap_or_default();
     // Only needed for warnings, so an error doesn't matter.

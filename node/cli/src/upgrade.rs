@@ -102,6 +102,10 @@ const CORRECTIONS: &[(Feature, &str)] = &[
     ),
     (Feature::SilentHostsLeaveLookups, "a host that loses power leaves lookups within 10 s"),
     (Feature::AgentsReportMisses, "TTL checks under 10 s outlast their agent's change of server"),
+    (
+        Feature::RemoteChecksAvoidLoopback,
+        "no name or redirect leads a check from another machine to a server's loopback interface",
+    ),
 ];
 
 /// Corrections that begin when the feature level rises from one number to another.

@@ -204,6 +204,8 @@ pub enum Feature {
 
     /// The mode `all` can leave discovery public. Clusters with identities get that instead of the mode `writes`.
     PublicDiscovery,
+    /// A check that was registered from another machine doesn't reach a server's loopback interface.
+    RemoteChecksAvoidLoopback,
 }
 
 impl Feature {
@@ -305,7 +307,7 @@ impl Feature {
             | Self::AgentsReportMisses
             | Self::AllPeopleAreCreators => 10,
             // Release 0.8.0.
-            Self::PublicDiscovery => 11,
+            Self::PublicDiscovery | Self::RemoteChecksAvoidLoopback => 11,
         }
     }
 }

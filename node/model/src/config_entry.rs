@@ -157,13 +157,13 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
     Ok(())
 }
 
-/// Refuses an extension of Envoy without which no request may pass.
+/// Refuses extensions of Envoy. Consul applies also those that aren't `Required`, and one may authorize calls.
 fn check_extensions(fields: &Fields) -> Result<(), Error> {
-    let mut extensions = fields.get("EnvoyExtensions").and_then(Value::as_array).into_iter().flatten();
-    extensions.find(|extension| extension["Required"] == true).map_or(Ok(()), |required| {
-        let name = required["Name"].as_str().unwrap_or_default();
+    let first = fields.get("EnvoyExtensions").and_then(|extensions| extensions.get(0));
+    first.map_or(Ok(()), |extension| {
+        let name = extension["Name"].as_str().unwrap_or_default();
         Err(Error::unsupported(format!(
-            "the required Envoy extension {name:.64}; make its check elsewhere, and remove it from EnvoyExtensions"
+            "the Envoy extension {name:.64}; do its work elsewhere, and remove it from EnvoyExtensions"
         )))
     })
 }

@@ -22,6 +22,7 @@ const METADATA: [IpAddr; 4] = [
 pub struct Guard {
     allow: Option<Vec<IpNet>>,
     own_ports: BTreeSet<u16>,
+    denies_loopback: bool,
     is_local: fn(IpAddr) -> bool,
 }
 
@@ -40,6 +41,9 @@ pub enum Denied {
     /// The address is one of this server's own ports.
     #[error("{0} is Spine's own port, which probes may not reach")]
     Own(SocketAddr),
+    /// The address is this machine's loopback interface, and the check comes from another machine.
+    #[error("{0} is the server's loopback interface, which a check from another machine may not reach")]
+    Loopback(IpAddr),
     /// The address is in none of the allowed networks.
     #[error("{0} is not in a network that --probe-allow names")]
     NotAllowed(IpAddr),
@@ -49,7 +53,13 @@ impl Guard {
     /// Allows the networks of `allow`, or all networks if it is `None`. Some addresses are always denied,
     /// among them `own_ports` on this machine.
     pub fn new(allow: Option<Vec<IpNet>>, own_ports: impl IntoIterator<Item = u16>) -> Self {
-        Self { allow, own_ports: own_ports.into_iter().collect(), is_local }
+        Self { allow, own_ports: own_ports.into_iter().collect(), denies_loopback: false, is_local }
+    }
+
+    /// Returns a guard that also denies the loopback interface.
+    #[must_use]
+    pub fn without_loopback(self) -> Self {
+        Self { denies_loopback: true, ..self }
     }
 
     /// Checks whether a probe may connect to `address`.
@@ -74,6 +84,10 @@ impl Guard {
         }
         if self.own_ports.contains(&address.port()) && (ip.is_unspecified() || (self.is_local)(ip)) {
             return Err(Denied::Own(address));
+        }
+        // A connection to the unspecified address arrives there too.
+        if self.denies_loopback && (ip.is_loopback() || ip.is_unspecified()) {
+            return Err(Denied::Loopback(ip));
         }
         match &self.allow {
             Some(allow) if !allow.iter().any(|network| network.contains(&ip)) => Err(Denied::NotAllowed(ip)),
@@ -131,6 +145,17 @@ mod tests {
         }
         assert_eq!(check(&guard, "10.0.0.6:8500"), Ok(()));
         assert_eq!(check(&guard, "127.0.0.1:8501"), Ok(()));
+    }
+
+    #[test]
+    fn the_loopback_interface_can_be_denied_in_every_notation() {
+        let guard = guard(None).without_loopback();
+        for address in
+            ["127.0.0.1:80", "127.9.9.9:80", "[::1]:80", "[::ffff:127.0.0.1]:80", "0.0.0.0:80", "[::]:80"]
+        {
+            assert!(matches!(check(&guard, address), Err(Denied::Loopback(_))), "{address}");
+        }
+        assert_eq!(check(&guard, "10.0.0.5:80"), Ok(()));
     }
 
     #[test]

@@ -25,8 +25,8 @@ use spine_core::{
     Command, Dialect, GovernanceChange, Index, Rejection, Renewal, RequestId, State, Ttl, WallTime,
     access::{
         Access, AccessSettings, Authorization, Authorizer, CredentialId, Decision, Governance, Mode, Need,
-        Needs, Principal, Reason, Refusal, RequestAuthor, Resource, RuleSet, SecretHash, needs,
-        needs_no_credential, registered_addresses,
+        Needs, Principal, Reason, Refusal, RequestAuthor, Resource, RuleSet, SecretHash,
+        check_loopback_targets, needs, needs_no_credential, registered_addresses,
     },
     identity::IdentityRole,
 };
@@ -381,6 +381,9 @@ impl AccessControl {
             let refusal =
                 Refusal { reason: Reason::WrongAddress, principal: holder.principal.id.clone(), need: None };
             self.refuse(refusal, sender.dialect, authorizer.settings.dry_run)?;
+        }
+        if let Write::Command(command) = write {
+            check_loopback_targets(command, sender.peer.map(|peer| &**peer), state)?;
         }
         let ranges = principal.map_or_else(|_| Vec::new(), |principal| authorizer.ranges(principal, &needs));
         Ok(authorization(author, ranges))

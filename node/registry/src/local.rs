@@ -14,7 +14,8 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use spine_core::{
     Applied, Command, Dialect, Entry, Member, MemberStatus, NodeName, Outcome, Renewal, RenewalRequest,
-    Renewed, Request, State, Time, Ttl, WallTime, access::Refusal,
+    Renewed, Request, State, Time, Ttl, WallTime,
+    access::{Refusal, mark_remote_probes},
 };
 use tokio::sync::watch;
 
@@ -185,6 +186,7 @@ impl Registry for Local {
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
         self.check_leader()?;
         let state = self.hub.newest();
+        let command = mark_remote_probes(command, cx.peer.as_deref(), &state);
         state.check_proposal(&command)?;
         self.access.prepare(&state, cx.credential.as_ref()).await;
         let authorization =

@@ -428,6 +428,8 @@ fn ended<T>(result: &Result<T, Error>, refused: bool) -> Ended {
 impl Registry for NodeRegistry {
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
         let name = command.name();
+        // Before the search for a renewal, which compares the command with the one that was applied.
+        let command = spine_core::access::mark_remote_probes(command, cx.peer.as_deref(), &self.hub.newest());
         let began = self.clock.monotonic();
         let result = async {
             self.check_lowering(&command)?;

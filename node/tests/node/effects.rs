@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, fs};
 
 use clap::{Command, Subcommand};
 use serde_json::json;
+use spine_fixtures::issuer::Issuer;
 use spine_node::cli::ClientCommand;
 
 use crate::support::user::User;
@@ -15,12 +16,12 @@ const SHOW_THEIR_EFFECT: &str = "apply, auth-method delete, auth-method write, a
     policy write, role delete, role write, rotate, service deregister, split, sync remove, token delete, token \
     write";
 /// Commands that take `--yes`, but end only what they name. `kv delete` asks only before it deletes every key.
-const NEED_NO_PREVIEW: &str = "kv delete, query delete, query write";
+const NEED_NO_PREVIEW: &str = "kv delete, query delete, query write, secret delete";
 /// Commands that end or replace only what they name, or that have a safeguard of their own.
 const END_WHAT_THEY_NAME: &str = "audit keep, ca rotate, ca set, context remove, governance refuse-grants-before, \
     governance replace-root, health limit, health release, invite revoke, kv compact, kv import, kv put, lease \
     revoke, leave, logout, members remove, mirror confirm, mirror cutover, mirror end, recover, rollout, seal \
-    rotate, secret delete, service heartbeat, service register, service update, tls rotate, upgrade finalize";
+    rotate, service heartbeat, service register, service update, tls rotate, upgrade finalize";
 /// Commands that only read, add or renew, or that only write new files.
 const TAKE_NOTHING_AWAY: &str = "app, audit, audit verify, auth-method list, auth-method show, authority add, \
     authority list, binding-rule list, binding-rule show, ca roots, ca status, can, completion, config list, config \
@@ -141,8 +142,9 @@ fn mistakes_in_logins_are_named_when_they_are_written() {
         ("ops in list.group", 0, "maps no claim to list.group"),
         ("ops not in list.group", 4, "it selects everybody"),
         ("ops in list.groups or not (value.team == a)", 4, "it selects everybody"),
-        ("ops in list.groups and value.team != a", 0, "maps no claim to value.team"),
-        ("guests not in list.groups", 0, "there is no role ops"),
+        ("ops in list.groups and value.team != a", 4, "selects a JWT that lacks value.team"),
+        ("guests not in list.groups", 4, "selects a JWT that lacks list.groups"),
+        ("guests not in list.groups or list.groups is empty", 0, "there is no role ops"),
     ] {
         let said = write(selector);
         assert!(said.code == code && said.err.contains(text), "{selector}: {said:?}");
@@ -157,4 +159,86 @@ fn mistakes_in_logins_are_named_when_they_are_written() {
             "{shown}"
         );
     }
+}
+
+#[test]
+fn an_operator_with_management_credentials_is_revoked_only_with_a_decision_about_them() {
+    let (founder, ada) = (User::new(), User::new());
+    let _server = founder.founds();
+    let invitation = founder.succeeds("invite operator --name ada").out;
+    ada.succeeds(&format!("context add prod {}", invitation.trim()));
+    let token = |description: &str, right: &str| {
+        let secret = ada.succeeds(&format!("token write --description {description} {right}")).out;
+        format!("whoami --token {}", secret.trim())
+    };
+    let (pipeline, shop) =
+        (token("pipeline", "--policy global-management"), token("shop", "--service-identity shop"));
+    for (name, right) in [("admins", "governance"), ("team", "key:team/")] {
+        ada.succeeds(&format!("governance init --out {name}"));
+        ada.succeeds(&format!("authority add {name} --key {name}/root.pub --write {right}"));
+    }
+    for user in [&founder, &ada] {
+        fs::write(user.file("idp.pub"), Issuer::new(1).pem()).unwrap();
+    }
+    founder.succeeds("auth-method write ci --type jwt --public-key idp.pub");
+    ada.succeeds("auth-method write door --type jwt --public-key idp.pub");
+    founder.succeeds("auth-method write door --merge --description harmless");
+    let rule =
+        ada.succeeds("binding-rule write --method ci --bind-type policy --bind-name global-management").out;
+    let written =
+        format!("let ada log in: auth method door, binding rule {}\n", rule.split(' ').nth(1).unwrap());
+
+    let revoke = "identity revoke operator ada";
+    for options in ["", " --yes", " --end-authorities"] {
+        let said = founder.fails(&format!("{revoke}{options}"), 4, "--end-management or --keep-management");
+        assert!(said.err.contains("pipeline") && said.err.contains(&written), "{said:?}");
+        assert!(!said.err.contains("shop") && !said.err.contains("team"), "{said:?}");
+    }
+    warns(
+        &founder,
+        &format!("{revoke} --dry-run"),
+        "can obtain every right with the authority admins, the token",
+    );
+    ada.succeeds("kv put still here");
+
+    warns(&founder, &format!("{revoke} --keep-management"), &written);
+    ada.fails("kv put gone now", 4, "token");
+    founder.succeeds(&pipeline);
+
+    let said = founder.succeeds(&format!("{revoke} --end-management"));
+    assert!(said.out.contains("the authority admins") && !said.out.contains("team"), "{said:?}");
+    founder.fails(&pipeline, 4, "token");
+    founder.succeeds(&shop);
+    warns(&founder, revoke, "1 of their tokens stay valid");
+}
+
+#[test]
+fn a_gateway_accepts_jwts_for_any_audience_only_if_that_is_asked_for() {
+    let user = User::new();
+    let _server = user.founds();
+    fs::write(user.file("keys.json"), r#"{"keys":[{"kty":"oct","alg":"HS256","k":"YSBrZXk"}]}"#).unwrap();
+    fs::write(user.file("web.json"), r#"{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}"#)
+        .unwrap();
+    user.succeeds("config write web.json");
+    let store = "gateway --listen 8080 --route /=web --store-only --jwks keys.json --jwt-issuer id";
+    let refusal = "or --jwt-audience any";
+    user.fails(store, 2, refusal);
+    user.fails(&format!("{store} --jwt-audience shop --jwt-audience any"), 2, refusal);
+    user.succeeds(&format!("{store} --jwt-audience shop"));
+    assert!(user.succeeds("config read jwt-provider gateway").out.contains("shop"));
+    user.fails(&format!("{store} --no-auth"), 2, refusal);
+    user.succeeds(&format!("{store} --jwt-audience any"));
+    assert!(!user.succeeds("config read jwt-provider gateway").out.contains("any"));
+    // A gateway whose provider is stored without audiences still starts.
+    user.succeeds(store);
+    user.fails(&format!("{store}2"), 2, refusal);
+}
+
+#[test]
+fn an_envoy_extension_is_refused_although_it_is_not_required() {
+    let user = User::new();
+    let _server = user.founds();
+    let entry = json!({"Kind": "service-defaults", "Name": "web", "EnvoyExtensions": [{"Name": "builtin/ext-authz"}]});
+    fs::write(user.file("web.json"), entry.to_string()).unwrap();
+    user.fails("config write web.json", 4, "the Envoy extension builtin/ext-authz");
 }

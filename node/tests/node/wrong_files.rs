@@ -78,7 +78,7 @@ const NEEDED: &[(&str, &str)] = &[
     ("context add ", "c"),
     ("context add --t", "--addr SERVER:8502"),
     ("context add --c", "--addr SERVER:8502"),
-    ("gateway ", "--listen OWN:8080 --route /=web --jwt-issuer i --store-only"),
+    ("gateway ", "--listen OWN:8080 --route /=web --jwt-issuer i --jwt-audience a --store-only"),
     ("governance replace-root ", "--data-dir data"),
     ("grant issue ", "--subject a --ttl 1h --read operator"),
     ("grant inspect --authority ", "grant"),

@@ -16,7 +16,10 @@ fn wrong_commands_say_what_is_wrong() {
         ("gateway --listen 8080 --authz identity", "--route"),
         ("gateway --listen 8080 --route /=web,rate=0", "above 0"),
         ("gateway --listen 8080 --route /=web --route /=api --store-only", "two routes"),
-        ("gateway --listen 8080 --route /=web --jwt-issuer id --jwks ca.pem --store-only", "JSON document"),
+        (
+            "gateway --listen 8080 --route /=web --jwt-issuer id --jwt-audience a --jwks ca.pem --store-only",
+            "JSON document",
+        ),
     ];
     for (line, expected) in cases {
         let error = mesh.spine(line).unwrap_err();

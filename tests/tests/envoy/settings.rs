@@ -49,11 +49,11 @@ fn the_entry_mesh_and_sticky_cookies_take_effect() {
     let name = |response: &str| response.contains(r#""name":"a1""#);
     assert!((0..20).all(|_| name(&exchange(api, "api", &again)) == name(&first)));
 
-    let extension = json!({"Kind": "service-defaults", "Name": "api", "EnvoyExtensions": [{"Name": "builtin/ext-authz", "Required": true}]});
+    let extension = json!({"Kind": "service-defaults", "Name": "api", "EnvoyExtensions": [{"Name": "builtin/ext-authz"}]});
     let error = mesh
         .spine(&format!("config write {}", mesh.write("entry.json", &extension.to_string())))
         .unwrap_err();
-    assert!(error.contains("the required Envoy extension builtin/ext-authz"), "{error}");
+    assert!(error.contains("the Envoy extension builtin/ext-authz"), "{error}");
 }
 
 #[test]
@@ -69,7 +69,9 @@ fn a_gateway_takes_consuls_settings_and_loses_none_unasked() {
     let command = format!("gateway --listen {front} --route /=api,public --route /admin=api");
     let _gateway = mesh.envoy(
         "gateway",
-        &format!("{command} --jwt-issuer id --jwks keys.json --pass-preflights --trusted-hops 1"),
+        &format!(
+            "{command} --jwt-issuer id --jwt-audience any --jwks keys.json --pass-preflights --trusted-hops 1"
+        ),
     );
     Caller::new(front).await_answer("api");
 

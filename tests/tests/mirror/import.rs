@@ -220,8 +220,11 @@ fn what_was_deleted_in_spine_comes_back_only_on_purpose() {
     assert_has(&both.import(ROOT, "", 0), &["new: 0, replaced: 0"]);
 }
 
-/// Relay to a server, in whose responses all extensions are required.
-fn requiring_extensions(server: SocketAddr) -> SocketAddr {
+/// Name that is as long as it takes for its field to make room for an extension.
+const PLACEHOLDER: &str = "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx";
+
+/// Relay to a server, in whose responses an extension has the place of the [`PLACEHOLDER`].
+fn adding_extensions(server: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -233,8 +236,10 @@ fn requiring_extensions(server: SocketAddr) -> SocketAddr {
                 let mut buffer = vec![0; 1 << 16];
                 while let Ok(length @ 1..) = responses.read(&mut buffer) {
                     // Both have the same length.
-                    let text = String::from_utf8_lossy(&buffer[..length])
-                        .replace(r#""Required":false"#, r#""Required": true"#);
+                    let text = String::from_utf8_lossy(&buffer[..length]).replace(
+                        &format!(r#""ExternalSNI":"{PLACEHOLDER}""#),
+                        r#""EnvoyExtensions":[{"Name":"builtin/ext-authz"}]"#,
+                    );
                     let _ = client.write_all(text.as_bytes());
                 }
             });
@@ -245,17 +250,16 @@ fn requiring_extensions(server: SocketAddr) -> SocketAddr {
 
 /// The real Consul of these tests has no extensions, so a second Spine stands in for it.
 #[test]
-fn a_service_that_requires_an_extension_is_not_opened_without_it() {
+fn a_service_with_an_extension_is_not_opened_without_it() {
     let (old, new) = (SpineProcess::dev(), SpineProcess::dev());
-    let extensions = json!([{"Name": "builtin/ext-authz", "Required": false}]);
     for entry in [
-        json!({"Kind": "service-defaults", "Name": "api", "EnvoyExtensions": extensions}),
+        json!({"Kind": "service-defaults", "Name": "api", "ExternalSNI": PLACEHOLDER}),
         json!({"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "allow"}]}),
     ] {
         old.put("/v1/config", &entry.to_string());
     }
     let operator =
-        Operator { spine: new.grpc_addr(), old: format!("consul {}", requiring_extensions(old.http_addr())) };
+        Operator { spine: new.grpc_addr(), old: format!("consul {}", adding_extensions(old.http_addr())) };
     operator.sees("mirror import OLD", 1, "builtin/ext-authz");
     operator.sees("mirror import OLD --overwrite", 1, "it needs service-defaults api");
     for kind in ["service-defaults", "service-intentions"] {

@@ -9,6 +9,7 @@ mod config_secrets;
 mod costs;
 mod debug;
 mod identities;
+mod loopback;
 mod metadata;
 mod names;
 mod shapes;

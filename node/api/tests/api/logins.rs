@@ -104,6 +104,22 @@ impl Registered {
         assert_eq!(status, StatusCode::OK, "{path}: {text}");
     }
 
+    /// Stores a binding rule as an earlier release did, whose selector may be refused today.
+    async fn store_rule(&self, rule: &Value) {
+        let mut plain = rule.clone();
+        plain["Selector"] = "".into();
+        let (_, created) = self.put("binding-rule", &plain).await;
+        let id = serde_json::from_str::<Value>(&created).unwrap()["ID"].as_str().unwrap().into();
+        let mut stored =
+            self.local.hub().newest().governance().binding_rules().get(&id).unwrap().content.clone();
+        stored.selector = rule["Selector"].as_str().unwrap_or_default().into();
+        let update = GovernanceUpdate::always(GovernanceChange::SetBindingRule(stored));
+        let cx = Context::new(Dialect::Internal);
+        self.local.propose(&cx, Command::Governance(Box::new(update))).await.unwrap().result.unwrap();
+        // It can be written again.
+        self.must_put(&format!("binding-rule/{id}"), rule).await;
+    }
+
     async fn send(&self, method: Method, path: &str, body: &Value, token: &str) -> (StatusCode, String) {
         let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
         let request =

@@ -231,8 +231,8 @@ pub(super) struct AuthMethod {
     /// CA of the Kubernetes API in PEM format, or @FILE
     #[arg(long, value_name = "PEM")]
     kubernetes_ca_cert: Option<String>,
-    /// Time after which the token of a login expires, such as 1h [default: never, and 8h for oidc]
-    #[arg(long, value_parser = lifetime, value_name = "TIME")]
+    /// Time after which the token of a login expires, such as 1h, or never [default: 8h]
+    #[arg(long, value_parser = login_lifetime, value_name = "TIME")]
     max_token_ttl: Option<Duration>,
     /// Description, for people
     #[arg(long, value_name = "TEXT")]
@@ -246,6 +246,7 @@ impl Definition for AuthMethod {
     const KIND: ObjectKind = ObjectKind::AuthMethod;
     const COMMAND: &'static str = "auth-method";
     const HEADER: &'static [&'static str] = &["NAME", "TYPE", "TOKEN TTL", "DESCRIPTION"];
+    const DEFAULT: Option<(&'static str, &'static str)> = Some(("MaxTokenTTL", "8h"));
 
     fn cells(method: model::AuthMethod) -> Vec<String> {
         let ttl =
@@ -316,11 +317,21 @@ impl Definition for AuthMethod {
         }
         method.config = Some(config.into());
         set(&mut method.kind, self.kind);
+        if method.kind == "oidc" && self.max_token_ttl == Some(Duration::ZERO) {
+            return Err(Failure::Usage(
+                "a login with a browser always expires; give --max-token-ttl a time".into(),
+            ));
+        }
         set(&mut method.max_token_ttl, self.max_token_ttl.map(go_duration));
         set(&mut method.description, self.description);
         set(&mut method.display_name, self.display_name);
         Ok(())
     }
+}
+
+/// Parses the lifetime of a login. Zero stands for one without an end.
+fn login_lifetime(text: &str) -> Result<Duration, &'static str> {
+    if text == "never" { Ok(Duration::ZERO) } else { lifetime(text) }
 }
 
 /// Removes the fields of a configuration that stand for missing options.

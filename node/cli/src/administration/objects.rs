@@ -47,6 +47,8 @@ pub(super) trait Definition: Args {
     const HEADER: &'static [&'static str];
     /// Columns that a narrow terminal may leave out, the least important one first.
     const OPTIONAL: &'static [&'static str] = &[];
+    /// Name and value of a field that a new object gets unless it is given.
+    const DEFAULT: Option<(&'static str, &'static str)> = None;
 
     /// Values of an object in the columns.
     fn cells(object: Self::Object) -> Vec<String>;
@@ -287,6 +289,9 @@ impl<D: Definition> Write<D> {
             let file: Map<_, _> = serde_json::from_str(&read_text(path, streams)?).map_err(invalid)?;
             overlay(&mut fields, Value::Object(file));
         }
+        if !merge {
+            add_default::<D>(&mut fields, &identity, client).await;
+        }
         let object = D::Object::read_strictly(&Value::Object(fields).to_string());
         let mut object = object.map_err(|error| Failure::GuardFailed(error.to_string()))?;
         let is_empty = !definition.has_content() && json.is_none() && !merge;
@@ -327,6 +332,19 @@ impl<D: Definition> Write<D> {
             expected_index,
             ..v1::PutObjectRequest::default()
         })
+    }
+}
+
+/// Adds the [default](Definition::DEFAULT) of an object that is written as a whole. A stored object without that
+/// field stays so: its users may depend on that.
+async fn add_default<D: Definition>(fields: &mut Map<String, Value>, identity: &Identity, client: &Client) {
+    let given = |wanted: &str| fields.iter().find(|(name, _)| is_same(name, wanted)).map(|(_, value)| value);
+    let Some((field, value)) = D::DEFAULT.filter(|(field, _)| given(field).is_none()) else { return };
+    let name = identity.name.as_deref().or_else(|| given("Name")?.as_str()).unwrap_or_default();
+    // The write says what is wrong with the name or the rights.
+    let stored = client.objects().get(D::KIND, name).await.ok().flatten();
+    if stored.is_none_or(|stored| content(&stored).get(field).is_some()) {
+        fields.insert(field.into(), value.into());
     }
 }
 

@@ -28,12 +28,7 @@ pub(super) struct Consent {
 
 impl Consent {
     /// Refuses the losses that the user hasn't agreed to. Returns warnings about the harmless ones.
-    pub(super) fn check(
-        &self,
-        old: &Value,
-        new: &Value,
-        drops_audiences: bool,
-    ) -> Result<Vec<String>, String> {
+    pub(super) fn check(&self, old: &Value, new: &Value) -> Result<Vec<String>, String> {
         let port = &new["Listeners"][0]["Port"];
         let other =
             listeners(old).find(|listener| listener["Port"] != *port).filter(|_| !self.close_other_ports);
@@ -51,10 +46,7 @@ impl Consent {
         }
         let has = |entry, field: &str| routes(entry).any(|route| !says_nothing(&route[field]));
         let lost = CHECKS.into_iter().find(|(field, _)| has(old, field) && !has(new, field));
-        let lost = lost
-            .map(|(_, option)| option)
-            .or((drops_audiences && has(old, "JWT")).then_some("--jwt-audience"));
-        if let Some(option) = lost.filter(|_| !self.no_auth) {
+        if let Some((_, option)) = lost.filter(|_| !self.no_auth) {
             return Err(format!(
                 "this would remove a check of the gateway's callers; repeat {option}, or add --no-auth"
             ));

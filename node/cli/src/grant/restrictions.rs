@@ -25,7 +25,7 @@ pub(crate) struct Rights {
     /// Allow reading
     #[arg(long, value_parser = right, value_name = "RESOURCE:NAME")]
     read: Vec<Right>,
-    /// Allow reading and listing names
+    /// Allow listing names. For keys that includes reading their values, and for secrets it doesn't
     #[arg(long, value_parser = right, value_name = "RESOURCE:NAME")]
     list: Vec<Right>,
     /// Deny access, as an exception to a shorter prefix
@@ -79,7 +79,13 @@ impl Rights {
                 access,
             })
         });
-        let rules: Vec<Rule> = rules.collect();
+        let all: Vec<Rule> = rules.collect();
+        // A set has one rule for each pattern, and would keep the one that only lists secrets.
+        let is_included = |rule: &&Rule| {
+            (rule.resource, rule.access) == (Resource::Secret, Access::List)
+                && all.contains(&Rule { access: Access::Read, ..Rule::clone(rule) })
+        };
+        let rules: Vec<Rule> = all.iter().filter(|rule| !is_included(rule)).cloned().collect();
         if rules.is_empty() {
             return Ok(None);
         }

@@ -5,6 +5,7 @@ use clap::Args;
 use spine_client::{Client, Error, proto as v1};
 use spine_replica::world::clock::{Clock, OsClock};
 
+use super::ending::Ending;
 use crate::{
     Connection, Streams,
     exit::Failure,
@@ -24,13 +25,6 @@ pub(crate) struct KeptGrants {
     /// Keep all of the operator's grants that the servers have seen
     #[arg(long)]
     keep_used_grants: bool,
-}
-
-/// Kinds of credentials that end with their creator.
-#[derive(Clone, Copy)]
-pub(super) struct Ending {
-    pub(super) tokens: bool,
-    pub(super) authorities: bool,
 }
 
 /// Operator or person who is about to lose their rights.
@@ -171,16 +165,75 @@ impl Departure {
         lines
     }
 
+    /// Refuses to go on unless the options say what becomes of the credentials that can obtain every right.
+    pub(super) fn check_decided(&self, ending: Ending, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        if ending.undecided(&self.described).is_empty() {
+            return Ok(());
+        }
+        self.report_login_settings(streams)?;
+        Err(Failure::GuardFailed(format!("nothing was changed: {}", self.question(ending, &self.described))))
+    }
+
+    /// Names the undecided credentials, and the options that decide about them.
+    fn question(&self, ending: Ending, described: &v1::DescribeOperatorResponse) -> String {
+        let undecided = ending.undecided(described);
+        let tokens =
+            undecided.tokens.iter().map(|it| format!("the token {} ({:?})", it.accessor, it.description));
+        let mut names: Vec<_> =
+            undecided.authorities.iter().map(|name| format!("the authority {name}")).chain(tokens).collect();
+        if names.len() > TOKENS_NAMED {
+            let more = names.split_off(TOKENS_NAMED).len();
+            names.push(format!("{more} more"));
+        }
+        let (name, names) = (&self.name, names.join(", "));
+        if described.management.is_none() {
+            return format!(
+                "{name} has made {names}, and a server before 0.8 doesn't tell whether they can obtain every right; \
+                 add --end-tokens and --end-authorities, or --keep-management"
+            );
+        }
+        format!("{name} can obtain every right with {names}; add --end-management or --keep-management")
+    }
+
+    /// Names the auth methods and binding rules by which they may log in again.
+    fn report_login_settings(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let Self { name, described, .. } = self;
+        for (settings, origin) in [
+            (&described.login_settings, format!("{name} has written these")),
+            (
+                &described.unattributed_login_settings,
+                "the audit trail doesn't show who has written these".into(),
+            ),
+        ] {
+            if !settings.is_empty() {
+                let settings = settings.join(", ");
+                writeln!(streams.err, "warning: {origin}, which stay and may let {name} log in: {settings}")?;
+            }
+        }
+        Ok(())
+    }
+
     /// Says what stays.
     pub(super) fn report_remains(&self, ending: Ending, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let Self { name, described, .. } = self;
         let role = if self.is_person() { "person" } else { "operator" };
-        if !ending.authorities && !described.authorities.is_empty() {
+        let ended = ending.ended(described);
+        if !ending.undecided(described).is_empty() {
+            writeln!(streams.err, "warning: {}", self.question(ending, described))?;
+        }
+        self.report_login_settings(streams)?;
+        let authorities: Vec<_> = described
+            .authorities
+            .iter()
+            .filter(|it| !ended.authorities.contains(it))
+            .map(String::as_str)
+            .collect();
+        if !authorities.is_empty() {
             writeln!(
                 streams.err,
                 "warning: {name} has registered these authorities, and can sign grants if they have the keys: {}; to end \
                  them: spine identity revoke {role} {name} --end-authorities",
-                described.authorities.join(", ")
+                authorities.join(", ")
             )?;
         }
         if !described.unattributed_authorities.is_empty() {
@@ -190,8 +243,9 @@ impl Departure {
                 "warning: the creator of these authorities isn't known, and they stay valid: {names}"
             )?;
         }
-        if !ending.tokens && described.tokens_total > 0 {
-            for token in described.tokens.iter().take(TOKENS_NAMED) {
+        let count = described.tokens_total - ended.tokens.len() as u64;
+        if !ending.tokens && count > 0 {
+            for token in described.tokens.iter().filter(|it| !ended.tokens.contains(it)).take(TOKENS_NAMED) {
                 let (policies, description) = (token.policies.join(", "), &token.description);
                 writeln!(
                     streams.err,
@@ -199,7 +253,6 @@ impl Departure {
                     token.accessor
                 )?;
             }
-            let count = described.tokens_total;
             writeln!(
                 streams.err,
                 "warning: {count} of their tokens stay valid; to end them: spine identity revoke {role} {name} --end-tokens"
@@ -209,11 +262,6 @@ impl Departure {
             writeln!(
                 streams.err,
                 "note: passwords for etcd's API that {name} knows stay valid; `spine app NAME --etcd --replace` changes one"
-            )?;
-            writeln!(
-                streams.err,
-                "note: auth methods and binding rules that {name} has written stay, and may let them log in; `spine audit \
-                 --principal {name}` shows their changes"
             )?;
         }
         for grant in self.used.grants().filter(|grant| self.is_earlier_authority(&grant.authority)) {
@@ -254,22 +302,26 @@ impl Departure {
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        if !ending.tokens && !ending.authorities {
-            return Ok(());
-        }
         loop {
-            let v1::DescribeOperatorResponse { mut tokens, mut authorities, .. } =
-                self.read_again(client).await?;
-            tokens.retain(|_| ending.tokens);
-            authorities.retain(|_| ending.authorities);
-            if tokens.is_empty() && authorities.is_empty() {
-                return Ok(());
+            let described = match self.read_again(client).await {
+                // Somebody who has revoked themselves can't ask any more.
+                Err(Error::Refused(_)) if ending.ended(&self.described).is_empty() => return Ok(()),
+                described => described?,
+            };
+            let ended = ending.ended(&described);
+            if ended.is_empty() {
+                // They may have made one while the command ran.
+                if ending.undecided(&described).is_empty() {
+                    return Ok(());
+                }
+                let question = self.question(ending, &described);
+                return Err(Failure::GuardFailed(format!("run the command again: {question}")));
             }
-            for authority in authorities {
-                client.governance.revoke_authority(&authority).await?;
+            for authority in ended.authorities {
+                client.governance.revoke_authority(authority).await?;
                 writeln!(streams.out, "revoked the authority {authority}, with all its grants")?;
             }
-            for token in tokens {
+            for token in ended.tokens {
                 delete_object(client, v1::ObjectKind::Token, token.accessor.clone(), None).await?;
                 writeln!(streams.out, "deleted the token {} ({:?})", token.accessor, token.description)?;
             }
@@ -284,23 +336,23 @@ impl Departure {
         lines.extend(
             described.invitations.iter().map(|it| format!("this ends the open invitation {}", it.id)),
         );
-        for authority in described.authorities.iter().filter(|_| ending.authorities) {
+        let ended = ending.ended(described);
+        for authority in ended.authorities {
             lines.push(format!("this ends the authority {authority}, and those below it"));
             let grants = self.used.signed_by(authority, OsClock.wall());
             lines.extend(grants.into_iter().map(|grant| format!("this ends {}", describe(grant))));
         }
-        lines.extend(self.ending_tokens().filter(|_| ending.tokens));
+        let tokens = ended.tokens.iter().take(TOKENS_NAMED);
+        lines.extend(
+            tokens.map(|token| format!("this ends the token {} ({:?})", token.accessor, token.description)),
+        );
+        let count = if ending.tokens { described.tokens_total } else { ended.tokens.len() as u64 };
+        let more = count.saturating_sub(TOKENS_NAMED as u64);
+        lines.extend(
+            (more > 0)
+                .then(|| format!("this ends {more} more tokens; `spine token list` shows their creator")),
+        );
         lines
-    }
-
-    fn ending_tokens(&self) -> impl Iterator<Item = String> {
-        let tokens = self.described.tokens.iter().take(TOKENS_NAMED);
-        let more = self.described.tokens_total.saturating_sub(TOKENS_NAMED as u64);
-        let more = (more > 0)
-            .then(|| format!("this ends {more} more tokens; `spine token list` shows their creator"));
-        tokens
-            .map(|token| format!("this ends the token {} ({:?})", token.accessor, token.description))
-            .chain(more)
     }
 
     /// An operator's authority has their name, and the beginning of its key.

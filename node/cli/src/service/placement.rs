@@ -1,7 +1,7 @@
 //! Warnings about the node on which an instance was registered. It decides the address of an instance that has
 //! none, and the machine that runs its probes.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 
 use spine_client::{Client, proto as v1};
 use tokio::net::lookup_host;
@@ -90,21 +90,6 @@ impl Placement<'_> {
             )
         })
     }
-}
-
-/// True if the host in a URL or in `HOST:PORT` means another machine on each machine.
-pub(super) fn is_loopback(target: &str) -> bool {
-    let rest = target.split_once("://").map_or(target, |(_, rest)| rest);
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let address = authority.rsplit('@').next().unwrap_or_default();
-    let host = match address.strip_prefix('[') {
-        Some(bracketed) => bracketed.split(']').next(),
-        None => address.split(':').next(),
-    };
-    host.is_some_and(|host| {
-        host.eq_ignore_ascii_case("localhost")
-            || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
-    })
 }
 
 /// True for an IP address that this machine doesn't have.

@@ -11,11 +11,21 @@ const NEEDED: [Access; 3] = [Access::Read, Access::List, Access::Write];
 impl RuleSet {
     /// First rule of this set that allows more than `ceiling`. `None` if the set stays within it.
     pub fn excess(&self, ceiling: &Self) -> Option<&Rule> {
+        self.excess_by(ceiling, Rule::allows)
+    }
+
+    /// The same for a log entry, whose result never changes: it ranks the accesses to secrets like those to keys.
+    /// That widens no grant, because each one is compared with all ceilings of its chain.
+    pub(super) fn excess_in_entry(&self, ceiling: &Self) -> Option<&Rule> {
+        self.excess_by(ceiling, |rule, needed| rule.access.allows(needed))
+    }
+
+    fn excess_by(&self, ceiling: &Self, allows: fn(&Rule, Access) -> bool) -> Option<&Rule> {
         self.intervals(ceiling).into_iter().find_map(|(resource, names)| {
             NEEDED.into_iter().find_map(|access| {
                 let need = Need::one(access, resource, names.start.clone());
-                let verdict = self.evaluate(&need);
-                verdict.rule.filter(|_| verdict.allowed && !ceiling.evaluate(&need).allowed)
+                let is_within = || ceiling.evaluate(&need).rule.is_some_and(|rule| allows(rule, access));
+                self.evaluate(&need).rule.filter(|rule| allows(rule, access) && !is_within())
             })
         })
     }
@@ -57,16 +67,19 @@ impl RuleSet {
 /// Rules for an interval in which reading, listing and writing are allowed or not.
 fn rules_for(resource: Resource, names: KeyRange, allowed: [bool; 3]) -> Vec<Rule> {
     let rule = |names, access| Rule { resource, names, access };
-    match allowed {
-        [_, true, true] => vec![rule(NamePattern::of(names), Access::Write)],
-        [_, true, false] => vec![rule(NamePattern::of(names), Access::List)],
-        [true, false, false] => vec![rule(NamePattern::of(names), Access::Read)],
-        [false, false, true] => vec![rule(NamePattern::of(names), Access::WriteOnly)],
-        [false, false, false] => Vec::new(),
-        // Rules for intervals add up. With another pattern they would become one rule, which would also allow
-        // listing.
-        [true, false, true] => [Access::Read, Access::WriteOnly]
-            .map(|access| rule(NamePattern::Range(names.clone()), access))
-            .into(),
-    }
+    // Rules for intervals add up. With another pattern they would become one rule, which would allow everything.
+    let beside_writing = |access| {
+        [access, Access::WriteOnly].map(|access| rule(NamePattern::Range(names.clone()), access)).into()
+    };
+    let access = match allowed {
+        [true, true, true] => Access::Write,
+        [true, true, false] if resource == Resource::Secret => Access::Read,
+        [_, true, false] => Access::List,
+        [true, false, false] => Access::Read,
+        [false, false, true] => Access::WriteOnly,
+        [false, false, false] => return Vec::new(),
+        [true, false, true] => return beside_writing(Access::Read),
+        [false, true, true] => return beside_writing(Access::List),
+    };
+    vec![rule(NamePattern::of(names), access)]
 }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{NamePattern, Resource};
 
-/// Access to an item. Each one includes those before it, except [`WriteOnly`](Self::WriteOnly).
+/// Access to an item. Each one includes those before it, except [`WriteOnly`](Self::WriteOnly). Secrets have
+/// [another order](Rule::allows).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Access {
     /// No access.
@@ -62,6 +63,18 @@ pub struct Rule {
     pub names: NamePattern,
     /// Access to these items.
     pub access: Access,
+}
+
+impl Rule {
+    /// True if the rule allows a request that needs `needed`, for a name that it matches. Listing secrets gives
+    /// their names alone, so there reading includes listing, and listing doesn't include reading.
+    pub const fn allows(&self, needed: Access) -> bool {
+        match (self.resource, self.access, needed) {
+            (Resource::Secret, Access::List, Access::Read) => false,
+            (Resource::Secret, Access::Read, Access::List) => true,
+            _ => self.access.allows(needed),
+        }
+    }
 }
 
 /// Formats the rule as in `write service "photo"`.

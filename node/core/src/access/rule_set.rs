@@ -158,7 +158,7 @@ impl RuleSet {
         let mut first = None;
         for step in steps {
             let rule = step.decider(needed).map(|position| &self.rules[position]);
-            if !rule.is_some_and(|rule| rule.access.allows(needed)) {
+            if !rule.is_some_and(|rule| rule.allows(needed)) {
                 return Verdict { allowed: false, rule };
             }
             first = first.or(rule);

@@ -88,7 +88,10 @@ impl CatalogTxn {
     /// Newest feature that an operation of the transaction needs.
     pub(super) fn feature(&self) -> Feature {
         let is_in_mesh = |op: &CatalogOp| matches!(op, CatalogOp::Set(row, _) if row.is_in_mesh());
-        if self.ops.iter().any(is_in_mesh) {
+        let is_remote = |op: &CatalogOp| matches!(op, CatalogOp::Set(CatalogRow::DetailedCheck(.., it), _) if it.is_remote);
+        if self.ops.iter().any(is_remote) {
+            Feature::RemoteChecksAvoidLoopback
+        } else if self.ops.iter().any(is_in_mesh) {
             Feature::Mesh
         } else if self.has_details() {
             Feature::RegistrationDetails

@@ -66,6 +66,9 @@ tagged_fields! {
         /// True for the lease of an agent that reports when a short TTL check of its host misses a report. Since level
         /// 10.
         agent_reports_misses: bool => AgentReportsMisses,
+        /// True if a client on another machine than a server's has registered the probe, while rights were enforced.
+        /// It doesn't connect to a loopback address then. No API shows it. Since level 11.
+        is_remote: bool => Remote,
     }
 }
 
@@ -163,6 +166,7 @@ impl Registration {
         self.service.is_from_server_file &= level >= Feature::PartialWrites.level();
         for details in self.checks.values_mut() {
             details.agent_reports_misses &= level >= Feature::AgentsReportMisses.level();
+            details.is_remote &= level >= Feature::RemoteChecksAvoidLoopback.level();
         }
         if level < Feature::RegistrationDetails.level() && !self.service.is_in_mesh() || !self.has_details() {
             Command::Register(Box::new(self.register))
@@ -174,7 +178,9 @@ impl Registration {
     /// Newest feature that the registration or its details need.
     pub(super) fn feature(&self) -> Feature {
         let is_new = |details: &CheckDetails| details.on_host || details.host_lease || details.is_alias();
-        if self.checks.values().any(|details| details.agent_reports_misses) {
+        if self.checks.values().any(|details| details.is_remote) {
+            Feature::RemoteChecksAvoidLoopback
+        } else if self.checks.values().any(|details| details.agent_reports_misses) {
             Feature::AgentsReportMisses
         } else if self.service.is_from_server_file {
             Feature::PartialWrites

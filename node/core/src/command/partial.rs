@@ -16,7 +16,7 @@ use crate::{health::without_password, id::CheckId, mesh::PROXY_KIND, tagged::tag
 /// Beside its [unstated fields](UnstatedFields), it keeps what no client states by leaving it out:
 /// - the settings of a proxy, while the instance has the kind of one;
 /// - the password of a probe's URL, if the URL is the stored one with its password hidden;
-/// - the agent as the runner of an unchanged probe, and the unchanged lease of an agent.
+/// - the agent as the runner of an unchanged probe, its access to the loopback interface, and the unchanged lease of an agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PartialRegistration {
@@ -124,6 +124,8 @@ impl UnstatedFields {
         }
         // A client must not choose the target of an agent, which reaches its host's loopback interface.
         details.on_host |= stored_details.on_host && check.kind == stored.kind;
+        // Whoever sends a probe back unchanged hasn't chosen its target.
+        details.is_remote &= stored_details.is_remote || check.kind != stored.kind;
     }
 }
 

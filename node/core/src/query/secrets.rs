@@ -77,7 +77,8 @@ impl Query for ListSecrets {
     }
 
     fn restrict(&self, mut rows: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        rows.retain(|(name, _)| reader.sees(reader.may_read(Resource::Secret, name.as_bytes())));
+        let may_list = |name: &str| reader.require(Need::named(Access::List, Resource::Secret, name)).is_ok();
+        rows.retain(|(name, _)| reader.sees(may_list(name)));
         Ok(rows)
     }
 

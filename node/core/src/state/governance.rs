@@ -10,6 +10,7 @@ use crate::{
     event::Change,
     feature::Feature,
     outcome::{Outcome, Rejection},
+    time::WallTime,
     writer::Writer,
 };
 
@@ -38,6 +39,12 @@ impl State {
             self.check_etcd_auth(&update.change)?;
         }
         Ok(())
+    }
+
+    /// Accepts new credentials again, although a wrong clock has declared their time past. Outside an entry, this is
+    /// only for the state with which a new cluster begins.
+    pub fn replace_future_floor(&mut self, now: WallTime) {
+        self.governance.replace_future_floor(now);
     }
 
     /// Refuses calls of etcd's API that would open or close the other APIs of a cluster with identities. In etcd they
@@ -106,7 +113,7 @@ impl State {
     }
 
     /// Creator of the rows that an author makes. `None` without a credential.
-    pub(super) fn creator(&self, author: &RequestAuthor) -> Option<Creator> {
+    pub fn creator(&self, author: &RequestAuthor) -> Option<Creator> {
         let creator = self.governance.creator(author)?;
         let person =
             || self.has(Feature::AllPeopleAreCreators).then(|| self.governance.person_behind(author))?;

@@ -18,34 +18,50 @@ impl Filter {
 
     /// Entries that the comparisons read, each as its map and its name.
     pub fn entries(&self) -> Vec<(&str, &str)> {
-        let (mut entries, mut unread) = (Vec::new(), vec![&self.expr]);
-        while let Some(expr) = unread.pop() {
+        self.comparisons().into_iter().filter_map(|(comparison, _)| entry(comparison)).collect()
+    }
+
+    /// Entries of which the selector excludes some values, without ever asking whether they are there or empty.
+    pub fn entries_excluded_blindly(&self) -> Vec<(&str, &str)> {
+        let (of_presence, of_values): (Vec<_>, Vec<_>) = self
+            .comparisons()
+            .into_iter()
+            .partition(|(it, _)| it.path.len() == 1 || matches!(it.test, Test::Empty));
+        let asked: Vec<_> = of_presence.into_iter().filter_map(|(comparison, _)| entry(comparison)).collect();
+        let excluding = of_values.into_iter().filter(|(_, is_negated)| *is_negated);
+        excluding.filter_map(|(comparison, _)| entry(comparison)).filter(|it| !asked.contains(it)).collect()
+    }
+
+    /// All comparisons, each with true if it is negated, by itself or by a `not` around it.
+    fn comparisons(&self) -> Vec<(&Match, bool)> {
+        let (mut comparisons, mut unread) = (Vec::new(), vec![(&self.expr, false)]);
+        while let Some((expr, is_negated)) = unread.pop() {
             match expr {
-                Expr::Any(parts) | Expr::All(parts) => unread.extend(parts),
-                Expr::Not(inner) => unread.push(inner),
-                Expr::Match(Match { path, test, .. }) => match (&path[..], test) {
-                    ([map], Test::Contains(name)) | ([map, name], _) => {
-                        entries.push((map.as_str(), name.as_str()));
-                    }
-                    _ => {}
-                },
+                Expr::Any(parts) | Expr::All(parts) => unread.extend(parts.iter().map(|it| (it, is_negated))),
+                Expr::Not(inner) => unread.push((inner, !is_negated)),
+                Expr::Match(comparison) => comparisons.push((comparison, comparison.negated != is_negated)),
             }
         }
-        entries
+        comparisons
     }
 
     /// Result for all holders, if it is the same because no holder has the entries for which `is_missing` is true.
     /// `of_nobody` is a holder without any entry.
     pub fn result_for_all(&self, is_missing: &dyn Fn(&str, &str) -> bool, of_nobody: &Value) -> Option<bool> {
         result_for_all(&self.expr, &|comparison| {
-            let (([map], Test::Contains(name)) | ([map, name], _)) = (&comparison.path[..], &comparison.test)
-            else {
-                return None;
-            };
+            let (map, name) = entry(comparison)?;
             is_missing(map, name).then(|| {
                 Evaluation { steps_left: usize::MAX }.compare(comparison, &comparison.path, of_nobody)
             })
         })
+    }
+}
+
+/// Map and name of the entry that a comparison reads.
+fn entry(comparison: &Match) -> Option<(&str, &str)> {
+    match (&comparison.path[..], &comparison.test) {
+        ([map], Test::Contains(name)) | ([map, name], _) => Some((map, name)),
+        _ => None,
     }
 }
 

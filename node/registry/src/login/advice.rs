@@ -68,6 +68,19 @@ pub fn selects_everybody(governance: &Governance, rule: &BindingRule) -> Option<
     })
 }
 
+/// Claim, such as `value.team`, whose absence passes a comparison that is meant to keep some holders out. `None` if the
+/// rule refuses holders without each such claim, or says that it admits them.
+pub fn unrequired_claim(governance: &Governance, rule: &BindingRule) -> Option<String> {
+    let Selector { filter, .. } = Selector::read(governance, rule)?;
+    let of_nobody = json!({ "value": {}, "list": {} });
+    let is_required = |claim: (&str, &str)| {
+        binding::is_in_name(rule, claim.0, claim.1)
+            || filter.result_for_all(&|map, name| (map, name) == claim, &of_nobody) == Some(false)
+    };
+    let (map, name) = filter.entries_excluded_blindly().into_iter().find(|claim| !is_required(*claim))?;
+    Some(format!("{map}.{name}"))
+}
+
 /// Ids of the stored rules that [select everybody](selects_everybody), with the reasons.
 pub fn rules_for_everybody(governance: &Governance) -> impl Iterator<Item = (&Arc<str>, String)> {
     governance

@@ -143,14 +143,16 @@ pub(super) fn selects(
 /// count as a missing claim, because `value.email != "intern@example.com"` selects a holder without one.
 pub(super) fn uses_unverified_address(rule: &BindingRule, identity: &Identity) -> bool {
     identity.unverified.iter().any(|ClaimField { map, name }| {
-        let in_name = |text: &str| {
-            let mut variables = text.split("${").skip(1).filter_map(|opened| opened.split_once('}'));
-            variables.any(|(variable, _)| variable.trim().split_once('.') == Some((map, name)))
-        };
         let selector = Filter::compile_stored(&rule.selector, &JWT_IDENTITY);
-        selector.is_ok_and(|selector| selector.uses_entry(map, name))
-            || in_name(&rule.name)
-            || in_name(&rule.template_variable)
+        selector.is_ok_and(|selector| selector.uses_entry(map, name)) || is_in_name(rule, map, name)
+    })
+}
+
+/// True if the name that a rule binds contains a claim. A holder without it gets nothing from the rule.
+pub(super) fn is_in_name(rule: &BindingRule, map: &str, name: &str) -> bool {
+    [&rule.name, &rule.template_variable].into_iter().any(|text| {
+        let mut variables = text.split("${").skip(1).filter_map(|opened| opened.split_once('}'));
+        variables.any(|(variable, _)| variable.trim().split_once('.') == Some((map, name)))
     })
 }
 

@@ -37,7 +37,7 @@ use spine_core::{
 use tokio::time::Instant;
 
 pub use self::{
-    advice::{rule_warnings, rules_for_everybody, selects_everybody},
+    advice::{rule_warnings, rules_for_everybody, selects_everybody, unrequired_claim},
     binding::is_identity_name,
     notation::NOTATION,
 };

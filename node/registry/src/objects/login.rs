@@ -12,7 +12,7 @@ use spine_model::{duration::GoDuration, limits::BIND_NAME_BYTES_MAX, objects as 
 use super::{ObjectError, ObjectStore};
 use crate::{
     access::{ExternalIdentities, IdentityError},
-    login::{NOTATION, selects_everybody},
+    login::{NOTATION, selects_everybody, unrequired_claim},
 };
 
 /// Verifier of credentials of other systems, or the error of a server without one.
@@ -127,10 +127,19 @@ pub(super) fn set_rule(
     let method = tables.auth_methods().get(&rule.method).ok_or_else(missing)?;
     identities?.check_rule(&method.content, &rule)?;
     // A stored rule keeps working, and may be written again.
-    let is_new = tables.binding_rules().get(&rule.id).is_none_or(|row| row.content.selector != rule.selector);
+    let stored = tables.binding_rules().get(&rule.id).map(|row| &row.content);
+    let is_new = stored.is_none_or(|stored| stored.selector != rule.selector);
     if let Some(problem) = is_new.then(|| selects_everybody(tables, &rule)).flatten() {
         return Err(invalid_selector(format!(
             "{problem}; correct the name, or leave the selector out to admit everybody"
+        )));
+    }
+    // Another name may no longer require the claim.
+    let is_kept = !is_new && stored.is_some_and(|stored| unrequired_claim(tables, stored).is_some());
+    if let Some(claim) = unrequired_claim(tables, &rule).filter(|_| !is_kept) {
+        return Err(invalid_selector(format!(
+            "it also selects a JWT that lacks {claim}; add `and {claim} is not empty`, or admit such a JWT by \
+             `or {claim} is empty`"
         )));
     }
     Ok(GovernanceChange::SetBindingRule(rule))

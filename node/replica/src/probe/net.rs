@@ -37,18 +37,22 @@ impl NetProber {
 impl Prober for NetProber {
     async fn run(&self, kind: &CheckKind, options: &ProbeOptions) -> ProbeResult {
         let limit = time_limit(kind);
+        let confined = options
+            .avoid_loopback
+            .then(|| Self { guard: self.guard.clone().without_loopback(), ..self.clone() });
+        let prober = confined.as_ref().unwrap_or(self);
         match kind {
             CheckKind::Http(probe) => {
                 let what = http::title(probe);
-                within(limit, &what, http::run(self, probe, options)).await
+                within(limit, &what, http::run(prober, probe, options)).await
             }
             CheckKind::Tcp(probe) => {
                 let what = format!("TCP connect {}", probe.address);
-                within(limit, &what, tcp::run(self, probe, options)).await
+                within(limit, &what, tcp::run(prober, probe, options)).await
             }
             CheckKind::Grpc(probe) => {
                 let what = format!("gRPC check {}", probe.address);
-                within(limit, &what, grpc::run(self, probe, options)).await
+                within(limit, &what, grpc::run(prober, probe, options)).await
             }
             CheckKind::External | CheckKind::Ttl(_) => {
                 ProbeResult::critical("servers don't probe checks of this kind")

@@ -15,21 +15,26 @@ pub struct ProbeOptions {
     pub tls_server_name: Arc<str>,
     /// Follow redirects. Only for HTTP.
     pub follow_redirects: bool,
+    /// Connect to no loopback address, whatever a name or a redirect leads to.
+    pub avoid_loopback: bool,
 }
 
 impl ProbeOptions {
     /// Returns the options of a check. No other code reads them from the check's row.
     pub fn of(check: &Check) -> Self {
+        let avoid_loopback = check.details.is_remote;
         match &check.definition.kind {
             CheckKind::Http(probe) => Self {
                 tls_skip_verify: probe.tls_skip_verify,
                 tls_server_name: probe.tls_server_name.clone(),
                 follow_redirects: check.details.follow_redirects,
+                avoid_loopback,
             },
             CheckKind::Tcp(_) | CheckKind::Grpc(_) => Self {
                 tls_skip_verify: check.details.tls_skip_verify,
                 tls_server_name: check.details.tls_server_name.clone(),
                 follow_redirects: false,
+                avoid_loopback,
             },
             CheckKind::External | CheckKind::Ttl(_) => Self::default(),
         }

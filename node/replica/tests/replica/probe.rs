@@ -354,6 +354,21 @@ async fn spines_own_port_is_closed_under_every_name() {
 }
 
 #[tokio::test]
+async fn a_check_from_another_machine_reaches_the_loopback_interface_under_no_name() {
+    let (address, asked) = target(b"HTTP/1.1 200 OK\r\n\r\n").await;
+    let local = local().await;
+    for host in ["localhost", "127.1", "2130706433"] {
+        let kind = CheckKind::Http(http(&format!("http://{host}:{}/", address.port())));
+        register_as(&local, [host.to_owned()], Thresholds::default(), |_| kind.clone()).await;
+        let mut check = Arc::unwrap_or_clone(check(&local, host));
+        check.details.is_remote = true;
+        let refused = run_check(&prober(), &check, &node("n1")).await;
+        assert!(refused.denied && refused.output.contains("loopback interface"), "{refused:?}");
+    }
+    assert!(asked.lock().is_empty());
+}
+
+#[tokio::test]
 async fn a_target_without_a_host_is_probed_only_by_its_own_node_and_under_the_guard() {
     let (address, asked) = target(b"HTTP/1.1 200 OK\r\n\r\n").await;
     let (port, local) = (address.port(), local().await);
@@ -490,7 +505,7 @@ async fn a_certificate_is_verified_for_the_name_that_the_options_say_or_not_at_a
             let options = ProbeOptions {
                 tls_skip_verify: true,
                 tls_server_name: tls_server_name.into(),
-                follow_redirects: false,
+                ..ProbeOptions::default()
             };
             let finding = prober().run(&kind, &options).await;
             assert_eq!(finding.status, Status::Passing, "{}", finding.output);

@@ -176,7 +176,8 @@ impl v1::identities_server::Identities for Administration {
             (self.registry.hub().newest(), IdentityRole::Operator, &request.get_ref().name);
         let unknown =
             || Error::Refused(IdentityRejection::UnknownIdentity { role, name: name.as_str().into() }.into());
-        let described = super::people::describe(&state, name, self.registry.access().wall());
+        let datacenter = self.registry.status().datacenter;
+        let described = super::people::describe(&state, name, &datacenter, self.registry.access().wall());
         Ok(Response::new(described.ok_or_else(unknown)?))
     }
 

@@ -18,7 +18,7 @@ impl Registered {
         registered.must_put("auth-method", &method).await;
         let rule =
             json!({ "AuthMethod": "idp", "BindType": "service", "BindName": name, "Selector": selector });
-        registered.must_put("binding-rule", &rule).await;
+        registered.store_rule(&rule).await;
         registered
     }
 

@@ -16,7 +16,7 @@ impl Registered {
         });
         registered.must_put("auth-method", &json!({ "Name": "mail", "Type": "jwt", "Config": config })).await;
         for rule in rules {
-            registered.must_put("binding-rule", rule).await;
+            registered.store_rule(rule).await;
         }
         registered
     }

@@ -60,15 +60,14 @@ pub(super) fn tie_wildcard(items: &mut Vec<Item>) {
     items.push(wildcard);
 }
 
-/// Refuses the entries with a required extension of Envoy, which Spine wouldn't run. It may authorize calls, so
+/// Refuses the entries with an extension of Envoy, which Spine wouldn't run. It may authorize calls, so
 /// the intentions that allow calls to its services need the entry.
-pub(super) fn refuse_required_extensions(items: &mut [Item]) {
+pub(super) fn refuse_extensions(items: &mut [Item]) {
     let mut refused = Vec::new();
     for item in items.iter_mut() {
-        let required =
-            list(&item.body["EnvoyExtensions"]).iter().find(|extension| extension["Required"] == true);
-        if let Some(name) = required.map(|extension| text(&extension["Name"]).to_owned()) {
-            item.refuse(format!("it requires the Envoy extension {name:?}, and Spine runs no extensions"));
+        let first = list(&item.body["EnvoyExtensions"]).first();
+        if let Some(name) = first.map(|extension| text(&extension["Name"]).to_owned()) {
+            item.refuse(format!("it has the Envoy extension {name:?}, and Spine runs no extensions"));
             refused.push(item.id.clone());
         }
     }

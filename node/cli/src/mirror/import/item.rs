@@ -157,7 +157,7 @@ pub(super) fn all(found: Definitions, datacenter: &str) -> Vec<Item> {
     items.extend(intentions::by_destination(found.intentions));
     spelling::refuse_ambiguous(&mut items, &found.services, &found.nodes);
     intentions::tie_wildcard(&mut items);
-    intentions::refuse_required_extensions(&mut items);
+    intentions::refuse_extensions(&mut items);
     items
 }
 

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_required_extension_takes_along_the_intentions_that_allow_its_services() {
+    fn an_extension_takes_along_the_intentions_that_allow_its_services() {
         let intentions = |name: &str, action: &str| json!({"Kind": "service-intentions", "Name": name, "Sources": [{"Name": "web", "Action": action}]});
         let found = |kind: &str, name: &str, is_required: bool| Definitions {
             config_entries: vec![
@@ -196,7 +196,10 @@ mod tests {
             ..Definitions::default()
         };
         let [all, db, api] = ["service-intentions *", "service-intentions db", "service-intentions api"];
-        assert_eq!(left_out(found("service-defaults", "api", false), &[]), [""; 0]);
+        assert_eq!(
+            left_out(found("service-defaults", "api", false), &[]),
+            ["service-defaults api", api, all]
+        );
         assert_eq!(left_out(found("service-defaults", "api", true), &[]), ["service-defaults api", api, all]);
         assert_eq!(left_out(found("service-defaults", "vault", true), &[]), ["service-defaults vault", all]);
         assert_eq!(

@@ -150,7 +150,7 @@ impl Governance {
         if chain.iter().any(|row| row.content.is_revoked) {
             return Err(Rejection::invalid(format!("authority {parent:?} is revoked")));
         }
-        if let Some(rule) = authority.ceiling.excess(&above.ceiling) {
+        if let Some(rule) = authority.ceiling.excess_in_entry(&above.ceiling) {
             return Err(Rejection::invalid(format!(
                 "the ceiling exceeds that of authority {parent:?}: {rule}"
             )));

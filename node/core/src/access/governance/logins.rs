@@ -23,7 +23,7 @@ impl Governance {
     }
 
     /// `METHOD/NAME` of a person who has logged in with a browser. `None` for other tokens.
-    pub(in crate::access) fn person_of(&self, token: &Token) -> Option<Arc<str>> {
+    pub fn person_of(&self, token: &Token) -> Option<Arc<str>> {
         let method = &self.auth_methods.get(&token.origin.as_ref()?.method)?.content;
         (method.kind == crate::access::AuthMethodKind::Oidc)
             .then(|| format!("{}/{}", method.name, token.description).into())

@@ -203,8 +203,10 @@ async fn only_a_right_to_its_name_reads_or_writes_a_secret() {
     apply(&local, Command::Governance(Box::new(settings))).await;
     create_token(&local, "reader", Access::Read).await;
     create_token(&local, "writer", Access::Write).await;
+    create_token(&local, "auditor", Access::List).await;
 
     for (token, name, allowed) in [
+        ("auditor", "app/db", false),
         ("reader", "app/db", true),
         ("reader", "db", false),
         ("reader", "app/none", true),
@@ -221,9 +223,11 @@ async fn only_a_right_to_its_name_reads_or_writes_a_secret() {
         assert_eq!(written.is_ok(), allowed, "{token} writes {name}: {written:?}");
     }
     assert!(secrets.get_secret(get("app/db", None)).await.is_err(), "without a credential");
-    let listed = secrets.list_secrets(with_token(v1::ListSecretsRequest::default(), "reader"));
-    let names: Vec<_> = listed.await.unwrap().into_inner().secrets.into_iter().map(|row| row.name).collect();
-    assert_eq!(names, ["app/db"]);
+    for token in ["reader", "auditor"] {
+        let listed = secrets.list_secrets(with_token(v1::ListSecretsRequest::default(), token)).await;
+        let names: Vec<_> = listed.unwrap().into_inner().secrets.into_iter().map(|row| row.name).collect();
+        assert_eq!(names, ["app/db"], "{token}");
+    }
     let rotated = secrets.rotate_seal(with_token(v1::RotateSealRequest {}, "writer")).await;
     assert_eq!(rotated.unwrap_err().code(), Code::PermissionDenied);
 }

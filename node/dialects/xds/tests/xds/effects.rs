@@ -25,7 +25,7 @@ fn entries() -> Vec<Value> {
             "Kind": "service-defaults", "Name": "web", "Protocol": "http2", "MaxInboundConnections": 7,
             "LocalConnectTimeoutMs": 8, "LocalRequestTimeoutMs": 9, "ExternalSNI": "a", "MaxRequestHeadersKB": 96,
             "BalanceInboundConnections": "exact_balance", "Expose": {"Checks": true},
-            "TransparentProxy": {"DialedDirectly": true}, "EnvoyExtensions": [{"Name": "builtin/lua"}],
+            "TransparentProxy": {"DialedDirectly": true},
             "RateLimits": {"InstanceLevel": {"RequestsPerSecond": 7}},
             "UpstreamConfig": {
                 "Defaults": {"PassiveHealthCheck": breaker, "BalanceOutboundConnections": "exact_balance"},
