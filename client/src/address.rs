@@ -1,6 +1,6 @@
 //! Addresses of servers as people write them: `HOST`, `HOST:PORT`, or either behind a scheme.
 
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use crate::tls;
 
@@ -34,6 +34,14 @@ impl Scheme {
 /// Host of an address, in lower case.
 pub(crate) fn host(written: &str) -> Option<String> {
     Some(host_and_port(written.trim())?.rsplit_once(':')?.0.to_ascii_lowercase())
+}
+
+/// Returns true if connections to an address stay on this machine. No name is looked up, because its answer may change.
+pub(crate) fn is_local(written: &str) -> bool {
+    host(written).is_some_and(|host| match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => ip.to_canonical().is_loopback() || ip.is_unspecified(),
+        Err(_) => host == "localhost",
+    })
 }
 
 /// Normalizes an address, with or without a scheme and a port, to `HOST:PORT`.

@@ -1,7 +1,7 @@
 //! Contexts: named clusters with their addresses, CA and credential, as the command `spine` keeps them.
 //!
 //! ```text
-//! ~/.config/spine/current-context             name of the context that is used unless another is named
+//! ~/.config/spine/current-context             name of the context that commands use unless another is named
 //! ~/.config/spine/contexts/NAME/context.env   lines KEY=VALUE, with the names of the variables as keys
 //! ```
 
@@ -53,22 +53,35 @@ impl Context {
     /// # Errors
     /// As for [`find`](Self::find).
     pub fn find_for(name: Option<&str>, addresses: Option<&str>) -> Result<Option<Self>> {
-        Self::select(name, addresses, &variable)
+        if Self::is_named(name) {
+            return Self::named(name, &variable);
+        }
+        // A service without a home directory has no contexts.
+        let current = Store::of(&variable).map_or(Ok(None), |store| store.read_current());
+        match addresses {
+            // A damaged context doesn't stop a command that names its servers.
+            Some(addresses) => Ok(current.ok().flatten().filter(|context| context.covers(addresses))),
+            None => current,
+        }
     }
 
-    pub(crate) fn select(
+    /// Returns true if this name or `SPINE_CONTEXT` takes the place of the current context.
+    #[doc(hidden)]
+    pub fn is_named(name: Option<&str>) -> bool {
+        chosen_name(name, &variable).is_some()
+    }
+
+    /// Reads the context with this name, or else the one that `SPINE_CONTEXT` names. Never the current one.
+    pub(crate) fn named(
         name: Option<&str>,
-        addresses: Option<&str>,
         variable: &dyn Fn(&str) -> Option<OsString>,
     ) -> Result<Option<Self>> {
-        let in_variable = variable("SPINE_CONTEXT").map(|name| name.to_string_lossy().into_owned());
-        let [name, in_variable] =
-            [name, in_variable.as_deref()].map(|name| name.map(str::trim).filter(|name| !name.is_empty()));
-        match name.or(in_variable) {
-            Some(Self::NONE) => Ok(None),
+        let is_from_variable = name.is_none_or(|name| name.trim().is_empty());
+        match chosen_name(name, variable).as_deref() {
+            None | Some(Self::NONE) => Ok(None),
             // An image names the file that its server writes, and also runs servers that write none.
             Some(path)
-                if name.is_none()
+                if is_from_variable
                     && path.contains('/')
                     && matches!(Path::new(path).try_exists(), Ok(false)) =>
             {
@@ -76,15 +89,6 @@ impl Context {
             }
             Some(path) if path.contains('/') => file::read(path, Path::new(path)).map(Some),
             Some(name) => Store::of(variable)?.read(name).map(Some),
-            None => {
-                // A service without a home directory has no contexts.
-                let current = Store::of(variable).map_or(Ok(None), |store| store.read_current());
-                match addresses {
-                    // A damaged context doesn't stop a command that names its servers.
-                    Some(addresses) => Ok(current.ok().flatten().filter(|context| context.covers(addresses))),
-                    None => current,
-                }
-            }
         }
     }
 
@@ -260,6 +264,13 @@ impl Context {
     fn path(&self, key: &str) -> Option<PathBuf> {
         Some(self.file.parent()?.join(self.text(key)?))
     }
+}
+
+/// The given name, or else that in `SPINE_CONTEXT`. A blank one counts as missing.
+fn chosen_name(given: Option<&str>, variable: &dyn Fn(&str) -> Option<OsString>) -> Option<String> {
+    let in_variable = variable("SPINE_CONTEXT").map(|name| name.to_string_lossy().into_owned());
+    let mut names = [given, in_variable.as_deref()].into_iter().flatten().map(str::trim);
+    names.find(|name| !name.is_empty()).map(str::to_owned)
 }
 
 pub(crate) fn variable(name: &str) -> Option<OsString> {

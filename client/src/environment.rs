@@ -60,9 +60,10 @@ impl Builder {
     /// | `SPINE_CA_FILE` | file with the CAs that sign the certificates of the servers |
     /// | `SPINE_CLIENT_CERT`, `SPINE_CLIENT_KEY` | files with the client's certificate and its private key |
     /// | `SPINE_TLS_SERVER_NAME` | name that the certificates of the servers must carry |
-    /// | `SPINE_CONTEXT` | [`Context`] for all missing settings, or `none`; default: the current one |
+    /// | `SPINE_CONTEXT` | [`Context`] for all missing settings |
     ///
-    /// An empty variable counts as not set. The current context isn't used if `SPINE_ADDR` has other hosts.
+    /// An empty variable counts as not set. The current context of the command line is never used, so that a test
+    /// doesn't reach the cluster that its developer operates.
     ///
     /// # Errors
     /// The same as for [`tls_files`](Self::tls_files), [`Context::find`] and [`Context::default_token_file`]:
@@ -102,7 +103,7 @@ impl Builder {
             key: variable("SPINE_CLIENT_KEY").map(Into::into),
             server_name: text("SPINE_TLS_SERVER_NAME")?,
         };
-        let mut builder = match Context::select(None, addresses.as_deref(), &variable)? {
+        let mut builder = match Context::named(None, &variable)? {
             Some(context) => {
                 if token.is_none() && token_file.is_none() {
                     token_file = context.default_token_file_with(&read)?;
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_current_context_has_what_no_variable_has() {
+    fn only_a_named_context_has_what_no_variable_has() {
         let home = tempfile::tempdir().unwrap();
         let prod = home.path().join(".config/spine/contexts/prod");
         fs::create_dir_all(&prod).unwrap();
@@ -210,20 +211,20 @@ mod tests {
         let home = ("HOME", home.path().to_str().unwrap());
         let (used, unused) = ("token=true ca=true", "token=false ca=false");
         for (address, context, addresses, rest) in [
-            ("", "", "https://a:1 b:1", used),
-            ("B:2", "", "https://B:2", used),
-            ("b:1,c:1", "", "b:1 c:1", unused),
-            ("http://a:1", "", "http://a:1", unused),
+            ("", "", "127.0.0.1:8502", unused),
+            ("b:1", "", "b:1", unused),
+            ("", "prod", "https://a:1 b:1", used),
             ("c:1", "prod", "https://c:1", used),
             ("", "none", "127.0.0.1:8502", unused),
         ] {
             let built = built(&[home, ("SPINE_ADDR", address), ("SPINE_CONTEXT", context)]).unwrap();
             assert_eq!(built, format!("{addresses} {rest} certificate=false name=None"));
         }
+        let prod = ("SPINE_CONTEXT", "prod");
         for (empty, other) in [("SPINE_TOKEN", "SPINE_TOKEN_FILE"), ("SPINE_TOKEN_FILE", "SPINE_TOKEN")] {
-            let error = built(&[home, (empty, "")]).unwrap_err();
+            let error = built(&[home, prod, (empty, "")]).unwrap_err();
             assert!(error.contains(&format!("{empty} is set but empty")), "{error}");
-            assert!(built(&[home, (empty, ""), (other, "x")]).unwrap().contains("token=true"));
+            assert!(built(&[home, prod, (empty, ""), (other, "x")]).unwrap().contains("token=true"));
             assert!(built(&[home, (empty, ""), ("SPINE_CONTEXT", "none")]).unwrap().contains("token=false"));
         }
         assert!(built(&[home, ("SPINE_CONTEXT", "test")]).unwrap_err().contains("there is no context test"));

@@ -133,17 +133,18 @@ impl Governance {
             credential: credential.into(),
             description: String::new(),
         };
-        self.0.pool.call(Kind::Write, request).await
+        self.0.pool.for_credential()?.call(Kind::Write, request).await
     }
 
     /// Begins the login of a person with a browser.
     pub async fn begin_login(&self, request: v1::BeginLoginRequest) -> Result<v1::BeginLoginResponse> {
-        self.0.pool.call(Kind::Read, request).await.map_err(|error| error.lacking("the login with a browser"))
+        let begun = self.0.pool.for_credential()?.call(Kind::Read, request).await;
+        begun.map_err(|error| error.lacking("the login with a browser"))
     }
 
     /// Ends that login, with the code from the provider.
     pub async fn finish_login(&self, request: v1::FinishLoginRequest) -> Result<v1::FinishLoginResponse> {
-        self.0.pool.call(Kind::Write, request).await
+        self.0.pool.for_credential()?.call(Kind::Write, request).await
     }
 
     /// Ends the login whose token this client uses.
@@ -159,7 +160,7 @@ impl Governance {
     /// With a `secret` of your own, a UUID, the token isn't lost if the call ends with an unknown outcome.
     pub async fn create_first_token(&self, secret: Option<&str>) -> Result<String> {
         let request = v1::CreateFirstTokenRequest { secret: secret.unwrap_or_default().to_owned() };
-        let created = self.0.pool.call(Kind::Write, request).await;
+        let created = self.0.pool.for_credential()?.call(Kind::Write, request).await;
         Ok(created.map_err(|error| error.lacking("the call for the first token"))?.secret)
     }
 }

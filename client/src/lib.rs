@@ -162,6 +162,7 @@ impl Client {
             context: None,
             tls: Tls::default(),
             token: None,
+            write_refusal: None,
             deadline: Duration::from_secs(5),
             wait_for_server: true,
             prefer_leader: false,
@@ -192,6 +193,13 @@ impl Client {
     #[doc(hidden)]
     pub fn needs_agent(&self) -> bool {
         self.kv.caller().pool.needs_agent()
+    }
+
+    /// True if a client with the same options may connect to a member at this address. Otherwise its credential would
+    /// cross the network in plain text.
+    #[doc(hidden)]
+    pub fn may_use(&self, member: &str) -> bool {
+        self.kv.caller().pool.may_use(member)
     }
 
     /// Node of the host, if the client's only address is that of a host's agent of 0.6 or later. It is known after
@@ -284,7 +292,8 @@ impl Builder {
         Self(Settings { in_process: Some(Connector(Arc::new(connect))), wait_for_server: false, ..settings })
     }
 
-    /// Sets the token that the client authenticates with.
+    /// Sets the token that the client authenticates with. It leaves the machine in plain text only if an address
+    /// begins with `http://`.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.0.token = Some(TokenSource::Given(token.into()));
@@ -303,6 +312,14 @@ impl Builder {
     #[must_use]
     pub fn context_name(mut self, name: impl Into<String>) -> Self {
         self.0.context = Some(name.into());
+        self
+    }
+
+    /// Lets each write fail with [`Error::Config`] and this text, before anything is sent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refuse_writes(mut self, text: impl Into<String>) -> Self {
+        self.0.write_refusal = Some(text.into());
         self
     }
 
@@ -388,7 +405,8 @@ impl Builder {
     /// It reads the members in the background, every 10 s and as soon as a server has failed. It connects to
     /// the addresses that the servers advertise for the native API, and always tries those given here, too. A
     /// client that was idle while all servers moved recovers if one of the names given here resolves to one
-    /// of them. A client that speaks plain text to a host's agent learns no servers if they have TLS.
+    /// of them. A client that speaks plain text to a host's agent learns no servers if they have TLS. One
+    /// with a token learns servers on other machines only with TLS, or after `http://`.
     #[must_use]
     pub fn follow_members(mut self, follow: bool) -> Self {
         self.0.follow_members = follow;
@@ -398,7 +416,8 @@ impl Builder {
     /// Builds the client. Connections are opened when they are needed.
     ///
     /// # Errors
-    /// [`Error::Config`] if an address, the token or a certificate is invalid.
+    /// [`Error::Config`] if an address, the token or a certificate is invalid, or if the token would go to another
+    /// machine in plain text although no address begins with `http://`.
     pub fn build(self) -> Result<Client> {
         Ok(Client::over(Caller { pool: Pool::new(&self.0)?, consistency: proto::Consistency::Linearizable }))
     }

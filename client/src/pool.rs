@@ -95,6 +95,8 @@ pub(crate) struct Settings {
     pub(crate) context: Option<String>,
     pub(crate) tls: Tls,
     pub(crate) token: Option<TokenSource>,
+    /// Text of the error for each write, if the client may only read.
+    pub(crate) write_refusal: Option<String>,
     pub(crate) deadline: Duration,
     pub(crate) wait_for_server: bool,
     pub(crate) prefer_leader: bool,
@@ -120,6 +122,7 @@ struct Shared {
     /// Notified when a server has failed, and when the last clone of the pool is dropped.
     lost: Arc<Notify>,
     authorization: Option<Authorization>,
+    write_refusal: Option<String>,
     wait_for_server: bool,
     /// True if the only server is in this process. Once it has stopped, it doesn't come back.
     is_in_process: bool,
@@ -140,12 +143,16 @@ impl Pool {
             context: settings.context.clone(),
             lost: Arc::default(),
             authorization: authorization.transpose()?,
+            write_refusal: settings.write_refusal.clone(),
             wait_for_server: settings.wait_for_server,
             is_in_process: settings.in_process.is_some(),
             prefer_leader: settings.prefer_leader,
             sessions: settings.sessions.then(Sessions::default),
             server_instances: ServerInstances::default(),
         });
+        if shared.authorization.is_some() {
+            shared.servers.check_credential()?;
+        }
         // A client in a server's process would send its credential to the others in plain text.
         if settings.follow_members && settings.in_process.is_none() {
             runtime::background()?.spawn(follow::follow(Arc::downgrade(&shared)));
@@ -160,6 +167,25 @@ impl Pool {
 
     pub(crate) fn needs_agent(&self) -> bool {
         self.shared.servers.needs_agent()
+    }
+
+    /// True if the client may connect to a member at this address, which it wasn't given.
+    pub(crate) fn may_use(&self, member: &str) -> bool {
+        let Shared { servers, authorization, .. } = &*self.shared;
+        !self.needs_agent() && (authorization.is_none() || !servers.exposes_credential(member))
+    }
+
+    /// Returns the pool for a call whose request or response has a credential. Fails if the network could read it.
+    pub(crate) fn for_credential(&self) -> Result<&Self> {
+        self.shared.servers.check_credential().map(|()| self)
+    }
+
+    /// Fails for a write, if the client may only read.
+    fn permit(&self, kind: Kind) -> Result<()> {
+        match &self.shared.write_refusal {
+            Some(refusal) if kind != Kind::Read => Err(Error::Config(refusal.clone())),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the same pool with another deadline for calls.
@@ -195,6 +221,7 @@ impl Pool {
 
     /// Makes a call, retrying it at other servers where that is safe, until the deadline.
     pub(crate) async fn call<T: Rpc>(&self, kind: Kind, request: T) -> Result<T::Response> {
+        self.permit(kind)?;
         let call = Call::new(request);
         let until = Instant::now() + self.deadline;
         self.attempt(Attempt::new(kind, None, until), &call).await?;
@@ -204,6 +231,7 @@ impl Pool {
     /// Makes a call that is a single write of the cluster. It gets a number in a request session, which makes
     /// it safe to repeat, if the client uses sessions and doesn't have too many numbers in use.
     pub(crate) async fn call_numbered<T: Rpc>(&self, request: T) -> Result<T::Response> {
+        self.permit(Kind::Write)?;
         let call = Call::new(request);
         self.attempt_numbered(&call).await?;
         Ok(call.into_response())
@@ -219,6 +247,7 @@ impl Pool {
         until: Instant,
         is_retry: bool,
     ) -> Result<T::Response, Failure> {
+        self.permit(Kind::Repeatable).map_err(Failure::stop)?;
         let call = Call::new(request);
         self.attempt_once(wait, until, is_retry, &call).await?;
         Ok(call.into_response())

@@ -155,6 +155,23 @@ mod tests {
     }
 
     #[test]
+    fn a_token_leaves_the_machine_in_plain_text_only_after_http() {
+        let built = |addresses| crate::Client::builder(addresses).token("secret").build();
+        for addresses in ["127.0.0.7", "localhost:1,[::1]:1", "0.0.0.0", "http://a", "a,grpc://10.0.0.1"] {
+            assert!(built(addresses).is_ok(), "{addresses}");
+        }
+        for addresses in ["a", "10.0.0.1:1", "localhost,fd00::1", "localhost.example"] {
+            assert!(
+                matches!(built(addresses), Err(Error::Config(why)) if why.contains("http://")),
+                "{addresses}"
+            );
+        }
+        let (local, plain) = (built("localhost").unwrap(), built("http://localhost").unwrap());
+        assert!(local.may_use("127.0.0.2:1") && !local.may_use("10.0.0.1:1") && plain.may_use("10.0.0.1:1"));
+        assert!(crate::Client::connect("localhost").unwrap().may_use("10.0.0.1:1"));
+    }
+
+    #[test]
     #[cfg(feature = "tls")]
     fn a_scheme_or_a_ca_decides_whether_tls_is_used() {
         let with_ca = Tls { authorities: Some(b"-----BEGIN CERTIFICATE-----".to_vec()), ..Tls::default() };

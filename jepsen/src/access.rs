@@ -73,12 +73,18 @@ impl Access {
 
     /// Returns an address with the scheme `http` or `https`.
     pub fn url(&self, address: SocketAddr) -> String {
-        format!("{}://{address}", if self.ca.is_some() { "https" } else { "http" })
+        self.with_scheme(&address.to_string())
+    }
+
+    /// The same for one address, or several with commas between them. Clients send a credential in plain text only
+    /// after `http://`.
+    pub fn with_scheme(&self, addresses: &str) -> String {
+        format!("{}://{addresses}", if self.ca.is_some() { "https" } else { "http" })
     }
 
     /// Returns the builder of a native client for one address, or several with commas between them.
     pub fn native(&self, addresses: &str) -> Builder {
-        let mut builder = Client::builder(addresses);
+        let mut builder = Client::builder(&self.with_scheme(addresses));
         if let Some(ca) = &self.ca {
             builder = builder.ca_certificates(ca.pem.clone());
         }

@@ -26,8 +26,9 @@ def given(reg: str | None = None, **arguments: Any) -> Settings:
 
 
 @pytest.fixture
-def prod(tmp_path: Path) -> Path:
-    """Directory of the current context."""
+def prod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Directory of the context that `SPINE_CONTEXT` names. It is the current one, too."""
+    monkeypatch.setenv("SPINE_CONTEXT", "prod")
     directory = tmp_path / "config/spine/contexts/prod"
     directory.mkdir(parents=True)
     (directory / "context.env").write_bytes(PROD.encode())
@@ -40,7 +41,7 @@ def test_without_any_setting_the_registry_is_on_this_machine(monkeypatch: pytest
     assert given() == Settings(["http://localhost:8500"], TlsFiles(), Credential())
 
 
-def test_the_current_context_gives_everything(prod: Path) -> None:
+def test_a_named_context_gives_everything(prod: Path) -> None:
     urls = ["https://n1:9501", "https://n2:9501"]
     assert given() == Settings(urls, TlsFiles("/etc/ca.pem"), Credential(file=str(prod / "token")))
 
@@ -59,27 +60,38 @@ def test_arguments_precede_variables_and_those_the_context(prod: Path, monkeypat
     assert given().urls == ["https://c:1"]
 
 
-@pytest.mark.parametrize(
-    ("url", "is_used"), [("https://N2:8501", True), ("https://other:8501", False), ("http://n1:8500", False)]
-)
-def test_the_token_of_the_current_context_goes_only_to_its_cluster(prod: Path, url: str, is_used: bool) -> None:
-    assert (given(url).credential != Credential()) == is_used
-    assert given(url, context_name="prod").credential == Credential(file=str(prod / "token"))
+def test_the_current_context_is_not_used(prod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("SPINE_CONTEXT")
+    assert given() == Settings(["http://localhost:8500"], TlsFiles(), Credential())
+    assert given("https://n2:8501").credential == Credential()
+    assert given("https://n2:8501", context_name="prod").credential == Credential(file=str(prod / "token"))
+
+
+def test_a_grpc_address_of_the_context_stands_for_its_urls(prod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SPINE_ADDR", "n2")
+    assert given().urls == ["https://n1:9501", "https://n2:9501"]
 
 
 @pytest.mark.parametrize(
-    ("addresses", "urls", "is_used"),
+    ("addresses", "urls", "takes_token"),
     [
-        ("n2", ["https://n1:9501", "https://n2:9501"], True),
         ("n1,other:8502", ["http://n1:8500", "http://other:8500"], False),
-        ("https://[::1]:8502,b", ["https://[::1]:8501", "https://b:8501"], False),
+        ("localhost,10.0.0.1", ["http://localhost:8500", "http://10.0.0.1:8500"], False),
+        ("127.0.0.2,[::1]:8502", ["http://127.0.0.2:8500", "http://[::1]:8500"], True),
+        ("http://n1,n2", ["http://n1:8500", "http://n2:8500"], True),
+        ("b,https://[::1]:8502", ["https://b:8501", "https://[::1]:8501"], True),
     ],
 )
-def test_grpc_addresses_name_the_hosts(
-    prod: Path, monkeypatch: pytest.MonkeyPatch, addresses: str, urls: list[str], is_used: bool
+def test_grpc_addresses_name_the_hosts_and_a_token_leaves_in_plain_text_only_after_http(
+    monkeypatch: pytest.MonkeyPatch, addresses: str, urls: list[str], takes_token: bool
 ) -> None:
     monkeypatch.setenv("SPINE_ADDR", addresses)
-    assert (given().urls, given().credential != Credential()) == (urls, is_used)
+    assert given().urls == urls
+    if takes_token:
+        assert given(token="secret").urls == urls
+    else:
+        with pytest.raises(ValueError, match="in plain text.*http://"):
+            given(token="secret")
 
 
 def test_a_context_that_was_named_must_be_readable(prod: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 
 from hms_spine import NotFound, SpineError
+from hms_spine.instance import Instance
 
 from .conftest import AnySpine
 from .registry import Registry
@@ -61,6 +62,27 @@ def test_urls_of_every_form(spine: AnySpine, registry: Registry, url: str, id: s
     assert spine.lookup("a") == url.rstrip("/")
     spine.deregister("a", url)
     assert not registry.services
+
+
+@pytest.mark.parametrize("url", ["http://u:hunter2@h:1", "http://hunter2@h", "http://u:hunter2/x@h", "u:hunter2@h:1"])
+def test_a_password_is_neither_registered_nor_repeated(spine: AnySpine, registry: Registry, url: str) -> None:
+    with pytest.raises(ValueError, match="can't have a user or a password") as caught:
+        spine.register("a", url)
+    assert registry.requests == [] and "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("in_metadata", "used"),
+    [
+        ("https://H:9001/@me", "https://H:9001/@me"),
+        ("http://h:9200/wiki/orders", "http://h:9001"),
+        ("/orders", "http://h:9001"),
+        ("http://u:hunter2@h:9001", "http://h:9001"),
+    ],
+)
+def test_the_url_in_the_metadata_counts_only_if_it_is_the_instances(in_metadata: str, used: str) -> None:
+    service = {"ID": "a", "Address": "h", "Port": 9001, "Meta": {"url": in_metadata}}
+    assert Instance.decode({"Node": {"Node": "n1"}, "Service": service}).url == used
 
 
 @pytest.mark.parametrize("url", ["localhost:8001", "ftp://h:1", "", "http://"])

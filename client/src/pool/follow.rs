@@ -22,14 +22,13 @@ pub(super) async fn follow(pool: Weak<Shared>) {
         let lost = shared.lost.clone();
         let pool_of_now = Pool { shared, deadline: READ_WITHIN, is_for_host: false, is_anonymous: false };
         // A failed read leaves the servers unchanged.
-        if let Ok(mut members) = members(&pool_of_now).await
-            && !pool_of_now.needs_agent()
-        {
+        if let Ok(mut members) = members(&pool_of_now).await {
             // Failed members are tried last, but they stay in the list: they may be back before the next
             // read.
             members.sort_by_key(|member| member.failed);
             let reached = members.iter().map(|member| member.grpc_address.as_str());
-            pool_of_now.shared.servers.learn(reached.filter(|address| !address.is_empty()));
+            let usable = reached.filter(|address| !address.is_empty() && pool_of_now.may_use(address));
+            pool_of_now.shared.servers.learn(usable);
         }
         drop(pool_of_now);
         sleep(READ_AGAIN_AFTER).await;

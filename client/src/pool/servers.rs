@@ -21,7 +21,8 @@ use super::{
     server::Server,
 };
 use crate::{
-    error::{Failure, Kind, Result},
+    address::{self, Scheme},
+    error::{Error, Failure, Kind, Result},
     limits::SERVERS_MAX,
     tls::{ClientTlsConfig, Tls},
 };
@@ -50,6 +51,8 @@ pub(super) struct Servers {
     list: RwLock<Arc<List>>,
     /// TLS with all servers; `None`: plain text.
     tls: Option<ClientTlsConfig>,
+    /// True if the client has no TLS, and no address has asked for plain text by `http://`.
+    is_plain_by_default: bool,
     lookup: NameLookup,
     /// Set once the only configured address has turned out to be that of a host's agent.
     agent: OnceLock<HostAgent>,
@@ -79,27 +82,47 @@ impl Servers {
     /// Creates the list from the configured addresses.
     pub(super) fn new(addresses: &[String], tls: &Tls, lookup: NameLookup) -> Result<Arc<Self>> {
         let tls = tls.config_for(addresses)?;
+        let is_plain_by_default = tls.is_none() && Scheme::of(&addresses.join(",")).is_none();
         let servers = addresses.iter().map(|address| Name::new(address, tls.as_ref()).map(Server::of));
-        Ok(Self::of(servers.collect::<Result<_>>()?, tls, lookup))
+        let servers = Self::of(servers.collect::<Result<_>>()?, tls, lookup);
+        Ok(Arc::new(Self { is_plain_by_default, ..servers }))
     }
 
     /// Creates a list with one server, which runs in this process.
     pub(super) fn in_process(connector: Connector) -> Arc<Self> {
-        Self::of(vec![Arc::new(Server::new(Name::in_process(), connector))], None, NameLookup::default())
+        let server = Arc::new(Server::new(Name::in_process(), connector));
+        Arc::new(Self::of(vec![server], None, NameLookup::default()))
     }
 
-    fn of(servers: Vec<Arc<Server>>, tls: Option<ClientTlsConfig>, lookup: NameLookup) -> Arc<Self> {
+    fn of(servers: Vec<Arc<Server>>, tls: Option<ClientTlsConfig>, lookup: NameLookup) -> Self {
         // Clients that start together begin with different servers.
         let first = usize::try_from(random() % servers.len() as u64).unwrap_or_default();
         let named = servers.iter().map(|server| server.name.clone()).collect();
-        Arc::new(Self {
+        Self {
             list: RwLock::new(List::of(servers, first)),
             named,
             tls,
+            is_plain_by_default: false,
             lookup,
             agent: OnceLock::new(),
             agent_uses_tls: AtomicBool::new(false),
-        })
+        }
+    }
+
+    /// True if a credential for this address would cross the network in plain text, although nobody has asked for that.
+    pub(super) fn exposes_credential(&self, address: &str) -> bool {
+        self.is_plain_by_default && !address::is_local(address)
+    }
+
+    /// Fails if that holds for one of the servers.
+    pub(super) fn check_credential(&self) -> Result<()> {
+        match self.list().addresses().into_iter().find(|address| self.exposes_credential(address)) {
+            Some(address) => Err(Error::Config(format!(
+                "the credential would go to {address} in plain text; give the cluster's CA or https:// for TLS, or \
+                 begin the address with http:// if the network is protected"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Learns from a response whether the client was pointed at an agent.

@@ -34,7 +34,7 @@ struct SavedSnapshot {
 
 impl Native {
     pub(super) async fn save(&self, file: &Path, stale: bool) -> Result<Response, Failure> {
-        let address = self.address().to_string();
+        let address = self.access.url(self.address());
         let mut arguments = vec!["snapshot", "save", "--addr", &address, "-o", "json"];
         if stale {
             arguments.push("--stale");

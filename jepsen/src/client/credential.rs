@@ -85,7 +85,7 @@ async fn issue_grant(set: &str, directory: &Path) -> Result<Credential, Failure>
 
 impl Native {
     pub(super) async fn revoke_grant(&self, file: &str) -> Result<Response, Failure> {
-        let address = self.address().to_string();
+        let address = self.access.url(self.address());
         let arguments = ["grant", "revoke", "--addr", &address, "--file"];
         let said =
             spine(&self.access, &arguments, &[&PathBuf::from(file)]).await.map_err(Failure::Unknown)?;

@@ -93,8 +93,9 @@ impl Cluster {
         let running = self.servers.iter().filter(|server| server.process().id().is_some());
         let addresses: Vec<_> = running.map(|server| server.endpoint().grpc.to_string()).collect();
         let mut command = Command::new(&self.spec.binary);
-        command.args(arguments).env("SPINE_ADDR", addresses.join(","));
-        self.servers[0].endpoint().access.apply_to(&mut command);
+        let access = &self.servers[0].endpoint().access;
+        command.args(arguments).env("SPINE_ADDR", access.with_scheme(&addresses.join(",")));
+        access.apply_to(&mut command);
         command
     }
 }

@@ -177,7 +177,7 @@ impl Fleet {
     /// Starts the agents of new hosts, and waits until the catalog has them.
     pub(super) fn add_agents(&mut self, agents: &[Machine]) -> io::Result<()> {
         let plain: Vec<_> = self.servers.iter().map(|server| server.address(HTTP).to_string()).collect();
-        let plain = vec![format!("--join={}", plain.join(","))];
+        let plain = vec![format!("--join=http://{}", plain.join(","))];
         let tls = https::agent_arguments(&self.directory, self.servers.iter().map(|server| server.host()));
         for agent in agents {
             fs::create_dir_all(self.definitions(*agent))?;

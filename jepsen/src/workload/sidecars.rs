@@ -68,7 +68,7 @@ impl Sidecars {
             let mut command = Command::new(db::binary()?);
             command
                 .args(["connect", "envoy", "--sidecar-for", id, "--addr"])
-                .arg(endpoints.nodes[server].grpc.to_string());
+                .arg(endpoints.nodes[server].access.url(endpoints.nodes[server].grpc));
             endpoints.nodes[server].access.apply_to(&mut command);
             let registration = if id.starts_with('v') {
                 let instance = Instance::start(Ipv4Addr::LOCALHOST.into()).await?;

@@ -360,7 +360,7 @@ impl Options {
         // An agent on another port than Consul's shares its machine with others.
         let is_usual = http.as_ref().is_some_and(|at| at.port == defaults::HTTP_PORT);
         Ok(Settings {
-            servers: join.servers(&of_files.retry_join)?,
+            servers: join.servers(&of_files.retry_join, !credentials.is_empty())?,
             name: node_name(name, &join, &data_dir)?,
             name_is_from_identity: !is_named && join.enrolled.is_some(),
             invitation: join.invitation,
@@ -501,6 +501,18 @@ pub(super) mod tests {
         let options = ["--name", "web7", "--join", "s1", "--node-meta", "row=b", "--recursors", "::1"];
         assert_eq!(shown(&options), r#"web7 s1:8500 {"rack": "r12", "row": "b"} [::1]:53"#);
         assert!(parse(&files[..2]).unwrap_err().starts_with("--join: name at least one server"));
+    }
+
+    #[test]
+    fn tokens_leave_the_host_in_plain_text_only_after_http() {
+        let with_token =
+            |join| parse(&["--join", join, "--data-dir", "data", "--name", "web7", "--token", "t"]);
+        for join in ["http://s1,s2", "https://s1:8501", "localhost,127.0.0.2"] {
+            assert!(with_token(join).is_ok(), "{join}");
+        }
+        for join in ["s1", "localhost,10.0.0.1", "https://s1:8501,s2"] {
+            assert!(with_token(join).is_err_and(|error| error.contains("in plain text")), "{join}");
+        }
     }
 
     #[test]

@@ -14,7 +14,6 @@ use std::net::Ipv4Addr;
 use clap::{Args, Subcommand};
 use spine_client::{Client, Error, proto};
 use spine_core::{InstanceId, InstanceKey, NameError, NodeName};
-use spine_server::config::HostPort;
 use spine_xds::Identity;
 
 pub use self::process::answer_envoy;
@@ -62,7 +61,7 @@ struct Sidecar {
     /// HTTP address of this host's agent, which is asked for the node if --addr names servers or an agent
     /// before 0.6 [default: 127.0.0.1:8500, unless --addr is given]
     #[arg(long, env = "SPINE_AGENT_ADDR", value_name = "HOST:PORT")]
-    agent_addr: Option<HostPort>,
+    agent_addr: Option<agent::AgentAddress>,
     /// Port for other proxies [default: the registered one, or the first free one from 21000]
     #[arg(long)]
     port: Option<u16>,

@@ -39,6 +39,8 @@ pub struct Connection {
     context: Result<Option<Box<Context>>, Error>,
     /// Sentences about variables that aren't used. They are printed when a server is needed.
     notes: Vec<String>,
+    /// Error for each write, if the user may have meant a development server instead of the current context.
+    pub(crate) write_refusal: Option<String>,
 }
 
 impl Connection {
@@ -47,9 +49,9 @@ impl Connection {
         Self { token: Some(token.to_owned()), token_file: Ok(None), ..self }
     }
 
-    /// The same connection without a credential.
+    /// The same connection without a credential, as for a login. That changes nothing which others use.
     pub(crate) fn anonymous(self) -> Self {
-        Self { token: None, token_file: Ok(None), ..self }
+        Self { token: None, token_file: Ok(None), write_refusal: None, ..self }
     }
 
     /// Login of the context, if the credential comes from there.
@@ -100,7 +102,7 @@ impl Connection {
             if known_servers::can_connect(&client).await {
                 known.learn(&client).await;
             } else if let Some(others) =
-                known.others().filter(|_| !node.is_some_and(|it| known.needs_agent(it)))
+                known.others_for(&client).filter(|_| !node.is_some_and(|it| known.needs_agent(it)))
             {
                 let line = format!("can't reach {addresses}; using other servers of the cluster: {others}");
                 writeln!(streams.err, "note: {line}")?;
@@ -222,6 +224,9 @@ impl Connection {
         // An error names the context as the source of the addresses, so not for those learned from a cluster.
         if let Some(context) = self.context()?.filter(|_| addresses == self.addr) {
             builder = builder.context_name(context.name());
+        }
+        if let Some(refusal) = &self.write_refusal {
+            builder = builder.refuse_writes(refusal);
         }
         builder.tls_files(&self.tls)
     }

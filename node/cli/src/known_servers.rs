@@ -42,8 +42,13 @@ impl KnownServers {
         Self { directory: directory.to_owned(), file: directory.join(name + extension) }
     }
 
-    /// Addresses of the cluster's other servers, if any are known.
-    pub(super) fn others(&self) -> Option<String> {
+    /// Addresses of the cluster's other servers, if any are known that a client like this one may use.
+    pub(super) fn others_for(&self, client: &Client) -> Option<String> {
+        // A command without a credential may have learned them.
+        self.others().filter(|others| others.split(',').all(|address| client.may_use(address)))
+    }
+
+    fn others(&self) -> Option<String> {
         age(&self.file).filter(|age| *age < AGE_MAX)?;
         spine_file::read_text(&self.file, SMALL_FILE_BYTES_MAX).ok().filter(|others| !others.is_empty())
     }
@@ -72,7 +77,7 @@ impl KnownServers {
         let others: Vec<_> = members
             .into_iter()
             .map(|member| member.grpc_address)
-            .filter(|address| !client.needs_agent() && !address.is_empty() && !named.contains(address))
+            .filter(|address| client.may_use(address) && !address.is_empty() && !named.contains(address))
             .collect();
         let _ = self.write(&others.join(","));
         let _ = match client.host() {

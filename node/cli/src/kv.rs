@@ -56,7 +56,7 @@ enum KvCommand {
     Put {
         /// The key
         key: String,
-        /// The value; - reads it from the standard input
+        /// The value; - reads it from the standard input, as is needed for one that begins with @
         #[arg(allow_hyphen_values = true, required_unless_present = "file")]
         value: Option<String>,
         /// Store the content of this file
@@ -76,7 +76,7 @@ enum KvCommand {
         /// Delete all keys with this prefix
         #[arg(long, alias = "recurse", conflicts_with_all = ["index", "revision"])]
         prefix: bool,
-        /// Don't ask for confirmation before all keys are deleted
+        /// Don't ask before all keys are deleted. Without a terminal this is required
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
@@ -105,7 +105,7 @@ enum KvCommand {
     /// Make the keys with a prefix as they were at an earlier moment, or in a backup
     #[command(override_usage = "spine kv restore [OPTIONS] <PREFIX> <--revision|--at|--from> …")]
     Restore(restore::Restore),
-    /// Print keys with their values as JSON, in Consul's format
+    /// Print keys with their values as JSON, in Consul's format. Locked and leased keys are left out
     Export {
         /// Only keys with this prefix
         #[arg(default_value = "")]
@@ -185,9 +185,8 @@ impl Kv {
                 put(&client, streams, format, request).await
             }
             KvCommand::Delete { key, prefix: true, yes, .. } => {
-                let asks = key.is_empty() && !yes && streams.terminal;
-                if asks && !streams.confirm("This deletes every key. Go on?")? {
-                    return Err(Failure::Other("nothing was deleted".into()));
+                if key.is_empty() && !yes {
+                    confirm_deleting_all(streams)?;
                 }
                 delete_prefix(&client, streams, format, key).await
             }
@@ -209,8 +208,16 @@ impl Kv {
     }
 }
 
-/// Returns the bytes to store. A value such as `@file` is stored as text. If that file exists, a note
-/// mentions the option `--file`.
+/// A script's empty prefix is most often a variable that isn't set.
+fn confirm_deleting_all(streams: &mut Streams<'_>) -> Result<(), Failure> {
+    if !streams.has_person() {
+        return Err(Failure::Usage("the prefix is empty; name one, or delete every key with --yes".into()));
+    }
+    let agreed = streams.confirm("This deletes every key. Go on?")?;
+    agreed.then_some(()).ok_or_else(|| Failure::Other("nothing was deleted".into()))
+}
+
+/// Returns the bytes to store. `@name` is refused: it means a file to `consul`, and text to `etcdctl`.
 fn value_to_put(
     streams: &mut Streams<'_>,
     value: Option<String>,
@@ -224,11 +231,12 @@ fn value_to_put(
     if value == "-" {
         return read_input(streams, DOCUMENT_BYTES_MAX);
     }
-    if let Some(file) = value.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
-        writeln!(
-            streams.err,
-            "note: the text {value:?} is stored; --file {file} stores what is in the file"
-        )?;
+    if value.starts_with('@') {
+        return Err(Failure::Usage(
+            "a value that begins with @ may mean a file; store a file with --file FILE, or such a text with \
+             `printf %s TEXT | spine kv put KEY -`"
+                .into(),
+        ));
     }
     Ok(value.into_bytes())
 }

@@ -21,6 +21,7 @@ mod connect;
 mod connection;
 mod context;
 mod debug;
+mod dev_marker;
 mod doctor;
 mod effects;
 mod exit;
@@ -81,9 +82,12 @@ use futures::{FutureExt, future::BoxFuture};
 use indicatif::ProgressDrawTarget;
 use spine_server::config::{Malformed, Span};
 
-#[doc(hidden)]
-pub use self::exit::{ADVICE, DIFFERS};
 pub use self::{connect::answer_envoy, connection::Connection, exit::Exit, lock::answer_watchdog};
+#[doc(hidden)]
+pub use self::{
+    dev_marker::DevMarker,
+    exit::{ADVICE, DIFFERS},
+};
 use spine_model::objects::HIDDEN;
 
 use self::{exit::Failure, print::escape::Escaper};

@@ -12,12 +12,15 @@ mod member;
 mod supervisor;
 
 use std::{
+    cell::OnceCell,
     fmt::Display,
     io::{self, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use clap::Args;
+use spine_cli::DevMarker;
+use spine_client::Context;
 use spine_server::{
     Exit,
     config::{Config, ConfigError, Mode},
@@ -56,16 +59,36 @@ pub(crate) struct DevArgs {
 pub(crate) fn run(arguments: DevArgs, when_ready: impl FnOnce()) -> Exit {
     let DevArgs { servers, member, cluster_dir, server } = arguments;
     if servers == 1 {
-        return serve(|| single_config(&server), summary::print, async |_| when_ready());
+        // Before the start, because a script may not wait for it.
+        let marker = OnceCell::new();
+        let resolve = || single_config(&server).inspect(|config| _ = marker.get_or_init(|| mark([config])));
+        return serve(resolve, summary::print, async |_| when_ready());
     }
     let layout = match Layout::new(servers, server) {
         Ok(layout) => layout,
         Err(error) => return fail(Exit::Usage, &error),
     };
-    match member.zip(cluster_dir) {
-        Some((number, directory)) => member::run(&layout, number, &directory),
-        None => on_one_thread(supervisor::run(&layout)),
+    if let Some((number, directory)) = member.zip(cluster_dir) {
+        return member::run(&layout, number, &directory);
     }
+    let configs: Vec<_> = layout.numbers().flat_map(|number| layout.config(number, Path::new("."))).collect();
+    let _marker = mark(&configs);
+    on_one_thread(supervisor::run(&layout))
+}
+
+/// Tells the user's commands that these servers run.
+fn mark<'a>(configs: impl IntoIterator<Item = &'a Config>) -> Option<DevMarker> {
+    let binds = configs.into_iter().filter_map(|config| Some(&config.grpc.as_ref()?.bind));
+    let addresses: Vec<_> = binds.filter(|bind| bind.port != 0).map(ToString::to_string).collect();
+    let warn = |error: &io::Error| {
+        // A container has neither a home directory nor a current context.
+        if let Ok(Some(name)) = Context::current() {
+            eprintln!(
+                "warning: commands can't see that this server runs ({error}), and write to the context {name}"
+            );
+        }
+    };
+    DevMarker::create(&addresses).inspect_err(warn).ok()
 }
 
 /// Refuses the directory of a cluster: the server would start empty beside that data.

@@ -423,6 +423,8 @@ impl Runner for Script {
             }
             ("write", [file, text]) => write(file, text),
             ("read", [file]) => Ok(std::fs::read_to_string(file)?),
+            ("leased", [key]) => self.hold(|lease| spine_client::Op::put_on(key.clone(), "holder", lease)),
+            ("locked", [key]) => self.hold(|lease| spine_client::Op::lock(key.clone(), lease)),
             ("held", [lock]) => {
                 let client = self.runtime.block_on(async { spine_client::Client::connect(&self.address) })?;
                 let is_held = || {
@@ -448,6 +450,21 @@ impl Runner for Script {
 }
 
 impl Script {
+    /// Writes a key with a new lease.
+    fn hold(
+        &self,
+        op: impl FnOnce(spine_client::LeaseId) -> spine_client::Op,
+    ) -> Result<String, Box<dyn Error>> {
+        self.runtime.block_on(async {
+            let client = spine_client::Client::connect(&self.address)?;
+            let request = spine_client::proto::LeaseGrantRequest { ttl_ms: 600_000, ..Default::default() };
+            let granted = client.lease.grant_with(request).await?;
+            let lease = spine_client::LeaseId::from_bytes(&granted.id).ok_or("no lease")?;
+            client.kv.txn().then(op(lease)).commit().await?;
+            Ok(String::new())
+        })
+    }
+
     /// Puts the newest feature level into force.
     fn raise_rules(&self) -> Result<(), Box<dyn Error>> {
         let mut server = up(1);

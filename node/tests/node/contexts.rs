@@ -72,6 +72,76 @@ fn a_setting_comes_from_its_flag_or_its_variable_or_the_context() {
 }
 
 #[test]
+fn while_a_development_server_runs_no_command_writes_through_the_current_context() {
+    let (user, other) = (User::new(), User::new());
+    let prod = other.serves();
+    let add = format!("context add prod --addr {} --token {TOKEN}", prod.host);
+    let start_dev = || {
+        let host = own_host();
+        user.start(
+            host,
+            &format!("dev --http-addr {host}:8500 --grpc-addr {host}:8502 --etcd-addr off --dns-addr off"),
+        )
+    };
+    let mut first = start_dev();
+    user.succeeds(&add);
+    let for_dev = format!("--context none --addr {}:8502", first.host);
+    for line in [
+        "kv put a test",
+        "kv delete a --prefix",
+        "service register photo",
+        "app photo --out photo.token",
+        "lock job true",
+    ] {
+        user.fails(line, 2, &format!("add `{for_dev}` for the development server, or `--context prod`"));
+    }
+    user.fails("kv get a", 3, "there is no key");
+    user.succeeds(&format!("kv put a test {for_dev}"));
+    user.succeeds(&format!("kv put a 1 --addr {}", prod.host));
+    user.succeeds("SPINE_CONTEXT=prod kv put a 2");
+    user.succeeds("kv put a 3 --context prod");
+    assert_eq!(user.succeeds("kv get a").out, "3");
+    other.succeeds(&add);
+    other.succeeds("kv put b 1");
+
+    // The current context may lead to any of several development servers.
+    let mut second = start_dev();
+    user.succeeds(&format!("context add dev --addr {}", first.host));
+    user.succeeds("context use dev");
+    user.succeeds("kv put a 4");
+    user.succeeds("context use prod");
+    first.process.kill().unwrap();
+    user.fails("kv put a 5", 2, &format!("--addr {}:8502", second.host));
+    second.process.kill().unwrap();
+    user.succeeds("kv put a 5");
+    let _third = start_dev();
+    assert_eq!(
+        fs::read_dir(user.file(".config/spine/dev")).unwrap().count(),
+        1,
+        "those of killed servers are gone"
+    );
+}
+
+#[test]
+fn no_command_sends_a_credential_to_another_machine_in_plain_text_by_default() {
+    let user = User::new();
+    fs::write(user.file("token"), TOKEN).unwrap();
+    let server = user.serves();
+    let local = format!("--addr {} --token-file token", server.host);
+    // No name server knows this name.
+    for line in [
+        "kv get a --addr spine.invalid --token-file token",
+        "context add lab --addr spine.invalid --token-file token",
+        "login --addr spine.invalid --method ci --bearer-token-file token",
+        &format!("mirror compare consul spine.invalid --old-token-file token {local}"),
+        &format!("connect envoy --sidecar-for web --bootstrap --agent-addr spine.invalid:8500 {local}"),
+    ] {
+        user.fails(line, 2, "in plain text");
+    }
+    user.succeeds("context add lab --addr http://spine.invalid --token-file token");
+}
+
+#[test]
 fn commands_in_consuls_form_take_its_token_if_they_have_no_other() {
     let user = User::new();
     let server = user.serves();

@@ -57,6 +57,21 @@ fn a_narrow_terminal_loses_columns_and_no_part_of_an_id_an_address_a_time_or_a_r
 }
 
 #[test]
+fn a_person_is_asked_before_all_keys_are_deleted() {
+    let (user, _server) = with_failing_instance();
+    user.succeeds("kv put a 1");
+    for (answer, result) in [("n\n", "nothing was deleted"), ("y\n", "1 deleted")] {
+        std::fs::write(user.file("answer"), answer).unwrap();
+        let line = format!(
+            "script --quiet --command \"{SPINE} kv delete '' --prefix --timeout=30s\" /dev/null <answer"
+        );
+        let output = user.command("/bin/sh").env("SHELL", "/bin/sh").args(["-c", &line]).output().unwrap();
+        let seen = String::from_utf8(output.stdout).unwrap();
+        assert!(seen.contains("This deletes every key") && seen.contains(result), "{seen}");
+    }
+}
+
+#[test]
 fn a_pipe_gets_everything_and_a_terminal_the_beginning_of_a_value() {
     let (user, _server) = with_failing_instance();
     let listed = user.succeeds("service list checkout");

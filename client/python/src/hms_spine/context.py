@@ -1,7 +1,7 @@
 """Contexts of the command line: named clusters with their addresses, CA and credential.
 
-- `~/.config/spine/current-context`: name of the current context
-- `~/.config/spine/contexts/NAME/context.env`: lines `KEY=VALUE`, with the names of the variables as keys
+`~/.config/spine/contexts/NAME/context.env` has lines `KEY=VALUE`, with the names of the variables as keys. The current
+context of the command line is never used, so that a test doesn't reach the cluster that its developer operates.
 """
 
 from __future__ import annotations
@@ -39,17 +39,6 @@ def named(name: str) -> Mapping[str, str]:
         if value:
             settings[key] = str(file.absolute().parent / value) if key in _PATH_KEYS else value
     return settings
-
-
-def current() -> Mapping[str, str]:
-    """Returns the settings of the current context; none if there is no such context, or if it can't be read.
-
-    Nobody has asked for this context, so a program must not fail because of it.
-    """
-    try:
-        return named(read_text(_directory() / "current-context").strip())
-    except (OSError, ValueError):
-        return {}
 
 
 def _directory() -> Path:

@@ -55,8 +55,8 @@ class Spine:
         The certificates are files in PEM form. `server_name`: the name in the servers' certificates, if it isn't the
         host in the URL.
 
-        What isn't given comes from the variables of the command line, and then from a context of the command line:
-        `context` is its name, or the path of its file.
+        What isn't given comes from the variables of the command line, and then from a context of the command line,
+        if `context` or `SPINE_CONTEXT` has its name or the path of its file.
         """
         settings = Settings.given(
             reg,

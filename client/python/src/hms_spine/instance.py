@@ -5,7 +5,9 @@ The JSON field names of registrations and of health responses occur only in this
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
@@ -27,6 +29,8 @@ REPEATED_REMOVED_AFTER = "10m"
 
 # Check of a process that reports instead of being checked. It outlasts one lost report, and is removed after 30 s.
 _REPORT_CHECK = {"TTL": "20s", "Status": "passing", "DeregisterCriticalServiceAfter": "10s"}
+
+_HOST_AND_PORT = re.compile(r"(\[.+\]|[^:]+)(:\d+)?")
 
 
 @dataclass(frozen=True)
@@ -66,7 +70,7 @@ class Instance:
         return cls(
             node=node["Node"],
             id=service["ID"],
-            url=meta.get("url") or _url_of(service.get("Address") or node["Address"], service.get("Port") or 0),
+            url=_url_of(service.get("Address") or node["Address"], service.get("Port") or 0, meta.get("url") or ""),
             version=meta.get("version"),
             tags=tuple(service.get("Tags") or ()),
             weight=int(weights.get("Passing", 1)),
@@ -166,13 +170,20 @@ def _checked_weight(weight: int) -> int:
 
 def _split_url(url: str) -> tuple[str, int, str]:
     parts = urlsplit(url)
+    # A password with a slash ends the authority early, and leaves something that is no port.
+    if "@" in parts.netloc or ("@" in url and not _HOST_AND_PORT.fullmatch(parts.netloc)):
+        raise ValueError("a service URL can't have a user or a password: everybody who finds the service reads it")
     if parts.scheme not in ("http", "https") or not parts.hostname or url != url.strip():
         raise ValueError(f"a service URL looks like http://HOST:PORT, not {url!r}")
     port = parts.port or (443 if parts.scheme == "https" else 80)
     return parts.hostname, port, parts.path
 
 
-def _url_of(address: str, port: int) -> str:
+def _url_of(address: str, port: int, in_metadata: str) -> str:
+    """Returns the URL in the metadata if it leads to the instance. Other programs keep links there, as to a wiki."""
+    with suppress(ValueError):
+        if _split_url(in_metadata)[:2] == (address.lower().strip("[]"), port):
+            return in_metadata
     return f"http://{_url_host(address)}:{port}" if port else f"http://{_url_host(address)}"
 
 

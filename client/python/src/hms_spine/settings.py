@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from . import context
@@ -48,8 +49,9 @@ class Settings:
         client_key: str | None,
         server_name: str | None,
     ) -> Settings:
-        """Completes the arguments of `Spine`. Raises `ValueError` if a context that was named can't be read, or if
-        the context's credential would replace one that was given empty."""
+        """Completes the arguments of `Spine`. Raises `ValueError` if a context that was named can't be read, if its
+        credential would replace one that was given empty, or if a credential would leave the machine in plain text
+        although no address begins with `http://`."""
         arguments = {
             "SPINE_TOKEN": token,
             "SPINE_TOKEN_FILE": token_file,
@@ -65,17 +67,18 @@ class Settings:
         if urls is None and (listed := _first(layers, "SPINE_URL")):
             urls = _split(listed)
         addresses = _split(_first(layers, "SPINE_ADDR") or "")
-        cluster = _context(context_name, urls, addresses)
+        cluster = _context(context_name)
         if _pair(layers, *_CREDENTIAL_KEYS) == (None, None) and any(key in cluster for key in _CREDENTIAL_KEYS):
             _refuse_empty_credential(token, token_file)
         layers.append(cluster)
 
         ca = _first(layers, "SPINE_CA_FILE")
+        credential = Credential(*_pair(layers, *_CREDENTIAL_KEYS))
         if urls is None:
-            urls = _urls(cluster, addresses, has_ca=ca is not None)
+            urls = _urls(cluster, addresses, has_ca=ca is not None, has_credential=credential != Credential())
         certificate, key = _pair(layers, "SPINE_CLIENT_CERT", "SPINE_CLIENT_KEY")
         tls = TlsFiles(ca, certificate, key, _first(layers, "SPINE_TLS_SERVER_NAME"))
-        return cls(urls, tls, Credential(*_pair(layers, *_CREDENTIAL_KEYS)))
+        return cls(urls, tls, credential)
 
 
 def _refuse_empty_credential(token: str | None, token_file: str | None) -> None:
@@ -89,29 +92,42 @@ def _refuse_empty_credential(token: str | None, token_file: str | None) -> None:
             )
 
 
-def _context(name: str | None, urls: Sequence[str] | None, addresses: Sequence[str]) -> _Layer:
-    """Returns the context to use beside the URLs, or else the gRPC addresses, that were given."""
+def _context(name: str | None) -> _Layer:
+    """Returns the context that the program or `SPINE_CONTEXT` names."""
     if name:
         return context.named(name)
-    if variable := os.getenv("SPINE_CONTEXT", "").strip():
-        # The container image names a file that only a server with an identity has.
-        return {} if "/" in variable and not os.path.lexists(variable) else context.named(variable)
-    current = context.current()
-    # The credential of a context that nobody named goes neither to other hosts nor out in plain text.
-    given = addresses if urls is None else urls
-    drops_tls = "SPINE_CA_FILE" in current and any(address.lower().startswith("http://") for address in given)
-    return current if _hosts(given) <= _hosts_of(current) and not drops_tls else {}
+    variable = os.getenv("SPINE_CONTEXT", "").strip()
+    # The container image names a file that only a server with an identity has.
+    return {} if not variable or ("/" in variable and not os.path.lexists(variable)) else context.named(variable)
 
 
-def _urls(cluster: _Layer, addresses: Sequence[str], *, has_ca: bool) -> Sequence[str]:
+def _urls(cluster: _Layer, addresses: Sequence[str], *, has_ca: bool, has_credential: bool) -> Sequence[str]:
     """Returns the URLs of the context, or those of the default HTTP ports on the hosts of the gRPC addresses."""
     if "SPINE_URL" in cluster and _hosts(addresses) <= _hosts_of(cluster):
         return _split(cluster["SPINE_URL"])
     addresses = addresses or _split(cluster.get("SPINE_ADDR", ""))
     if not addresses:
         return [DEFAULT_URL]
-    form = "https://{}:8501" if has_ca or addresses[0].startswith("https://") else "http://{}:8500"
-    return [form.format(f"[{host}]" if ":" in host else host) for host in map(_host, addresses)]
+    # The scheme of one address holds for all.
+    schemes = {address.partition("://")[0] for address in addresses if "://" in address}
+    has_tls = has_ca or bool(schemes & {"https", "grpcs"})
+    hosts = [_host(address) for address in addresses]
+    remote = [host for host in hosts if not _is_local(host)]
+    if has_credential and remote and not has_tls and not schemes & {"http", "grpc"}:
+        raise ValueError(
+            f"the credential would go to {remote[0]} in plain text: give the cluster's CA or https:// for TLS, or begin"
+            " SPINE_ADDR with http:// if the network is protected"
+        )
+    form = "https://{}:8501" if has_tls else "http://{}:8500"
+    return [form.format(f"[{host}]" if ":" in host else host) for host in hosts]
+
+
+def _is_local(host: str) -> bool:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return address.is_loopback or address.is_unspecified
 
 
 def _hosts_of(cluster: _Layer) -> set[str]:

@@ -14,11 +14,12 @@ from .conftest import FREE_PORTS, Connect, Server, running
 
 
 @pytest.fixture
-def secure(tmp_path: Path) -> Iterator[Server]:
-    """Server whose context is the current one."""
+def secure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    """Server whose context `SPINE_CONTEXT` names."""
     ports = [*FREE_PORTS, "--https-addr=127.0.0.1:0", "--peer-addr=127.0.0.1:0"]
     arguments = ["init", "--data-dir=data", "--advertise=127.0.0.1", "--certificate-names=spine.test", *ports]
     with running(tmp_path, *arguments, XDG_CONFIG_HOME=str(tmp_path / "config")) as server:
+        monkeypatch.setenv("SPINE_CONTEXT", "local")
         yield server
 
 

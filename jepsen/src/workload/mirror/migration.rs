@@ -100,7 +100,7 @@ impl Migration {
 pub(super) fn mirror_command(servers: &[Endpoint]) -> io::Result<Command> {
     let addresses: Vec<_> = servers.iter().map(|server| server.grpc.to_string()).collect();
     let mut command = Command::new(db::binary()?);
-    command.arg("mirror").env("SPINE_ADDR", addresses.join(","));
+    command.arg("mirror").env("SPINE_ADDR", servers[0].access.with_scheme(&addresses.join(",")));
     servers[0].access.apply_to(&mut command);
     Ok(command)
 }

@@ -13,6 +13,8 @@ use crate::servers::ServerAddress;
 pub(super) struct Join {
     /// Addresses in `--join`.
     addresses: Vec<ServerAddress>,
+    /// True if one of them begins with `http://`.
+    asks_for_plain_text: bool,
     pub(super) invitation: Option<Invitation>,
     pub(super) enrolled: Option<Enrolled>,
 }
@@ -37,7 +39,12 @@ impl Join {
         if words.iter().any(|word| Invitation::is_meant_by(word) || word.contains('@')) {
             // The addresses in an invitation are separated by commas, at which it was split.
             let invitation = of_host("--join", words.join(",").parse())?;
-            return Ok(Self { addresses: Vec::new(), invitation: Some(invitation), enrolled });
+            return Ok(Self {
+                addresses: Vec::new(),
+                asks_for_plain_text: false,
+                invitation: Some(invitation),
+                enrolled,
+            });
         }
         let addresses = words.iter().map(|word| word.parse().map_err(|text| invalid("--join", text)));
         let invitation = match file {
@@ -46,20 +53,48 @@ impl Join {
             Some(file) => Some(of_host("--invitation-file", Invitation::read(file))?),
             None => from_environment()?,
         };
-        Ok(Self { addresses: addresses.collect::<Result<_, _>>()?, invitation, enrolled })
+        let asks_for_plain_text = words.iter().any(|word| word.trim().starts_with("http://"));
+        Ok(Self {
+            addresses: addresses.collect::<Result<_, _>>()?,
+            asks_for_plain_text,
+            invitation,
+            enrolled,
+        })
     }
 
-    /// Addresses of servers. None if the identity has them.
-    pub(super) fn servers(&self, retry_join: &[String]) -> Result<Vec<ServerAddress>, InvalidOption> {
-        if !self.addresses.is_empty() || self.invitation.is_some() || self.enrolled.is_some() {
+    /// Addresses of servers. None if the identity has them. An agent with a credential gets no address to which that would
+    /// cross the network in plain text, unless `http://` asks for it.
+    pub(super) fn servers(
+        &self,
+        retry_join: &[String],
+        has_credential: bool,
+    ) -> Result<Vec<ServerAddress>, InvalidOption> {
+        // An identity brings TLS.
+        if self.invitation.is_some() || self.enrolled.is_some() {
             return Ok(self.addresses.clone());
         }
-        if retry_join.is_empty() {
+        let (servers, asks_for_plain_text) = if self.addresses.is_empty() {
+            let servers =
+                retry_join.iter().map(|host| host.parse().map_err(|text| invalid("retry_join", text)));
+            (servers.collect::<Result<_, _>>()?, retry_join.iter().any(|host| host.starts_with("http://")))
+        } else {
+            (self.addresses.clone(), self.asks_for_plain_text)
+        };
+        if servers.is_empty() {
             let problem = "name at least one server, here or in retry_join of --config-dir, or give the line \
                            that `spine invite host` prints";
             return Err(invalid("--join", problem));
         }
-        retry_join.iter().map(|host| host.parse().map_err(|text| invalid("retry_join", text))).collect()
+        match servers.iter().find(|server| !server.tls && !server.at.is_loopback()) {
+            Some(server) if has_credential && !asks_for_plain_text => Err(invalid(
+                "--join",
+                format!(
+                    "tokens would go to {server} in plain text; give an invitation or an address with https://, or \
+                     http://{server} if the network is protected"
+                ),
+            )),
+            _ => Ok(servers),
+        }
     }
 }
 

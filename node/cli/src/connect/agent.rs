@@ -1,6 +1,8 @@
 //! Node of this host, from the agent's HTTP port. That is needed only if the command's calls don't reach an agent
 //! that knows it: the agent is of release 0.5.0 or earlier, or `--addr` names servers.
 
+use std::str::FromStr;
+
 use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 use spine_server::config::{HostPort, defaults};
@@ -10,17 +12,34 @@ use crate::{Connection, connection::ADDR_DEFAULT, exit::Failure};
 /// Response header with the node of the agent. A client gets it without the right to read the agent, too.
 const HOST: &str = "x-spine-host";
 
+/// Address of an agent's HTTP port.
+#[derive(Clone, Debug)]
+pub(super) struct AgentAddress {
+    at: HostPort,
+    /// True if it was written with `http://`, which lets a credential go to another machine.
+    has_scheme: bool,
+}
+
+impl FromStr for AgentAddress {
+    type Err = <HostPort as FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let rest = text.strip_prefix("http://");
+        Ok(Self { at: rest.unwrap_or(text).parse()?, has_scheme: rest.is_some() })
+    }
+}
+
 /// Asks the agent for its node. `None` if there is no agent, or if it doesn't have the instance with this id.
 ///
 /// # Errors
 /// An agent whose address was `given` doesn't answer.
 pub(super) async fn node_with(
     id: &str,
-    given: Option<&HostPort>,
+    given: Option<&AgentAddress>,
     connection: &Connection,
 ) -> Result<Option<String>, Failure> {
     let address = match given {
-        Some(given) => given.clone(),
+        Some(given) => given.at.clone(),
         None if connection.addr == ADDR_DEFAULT => HostPort::new("127.0.0.1", defaults::HTTP_PORT),
         // The agent may belong to another cluster, and mustn't get this one's credential.
         None => return Ok(None),
@@ -28,6 +47,12 @@ pub(super) async fn node_with(
     let url = Url::parse(&format!("http://{address}/v1/agent"));
     let url = url.map_err(|error| Failure::Usage(format!("--agent-addr: {error}")))?;
     let token = connection.credential()?.unwrap_or_default();
+    if !token.is_empty() && given.is_some_and(|given| !given.has_scheme && !address.is_loopback()) {
+        return Err(Failure::Usage(format!(
+            "--agent-addr: the credential would go to {address} in plain text; give --node, or begin the address with \
+             http:// if the network is protected"
+        )));
+    }
     match ask(&url, &token, id, connection).await {
         Ok(node) => Ok(node),
         Err(_) if given.is_none() => Ok(None),

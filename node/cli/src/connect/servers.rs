@@ -12,7 +12,7 @@ use crate::{Connection, exit::Failure};
 pub(super) async fn find(connection: &Connection, client: &Client) -> Result<Servers, Failure> {
     // The given ones suffice: a proxy also starts while no server answers, or without the right to list them.
     let members = client.stale().members.list().await.unwrap_or_default();
-    let learned = members.iter().filter(|_| !client.needs_agent()).map(|member| member.grpc_address.as_str());
+    let learned = members.iter().map(|member| member.grpc_address.as_str()).filter(|it| client.may_use(it));
     let mut addresses = Vec::new();
     let given = client.servers();
     for text in given.iter().map(String::as_str).chain(learned).filter(|text| !text.is_empty()) {

@@ -10,7 +10,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind, parser::
 use spine_client::{Context, TlsFiles};
 
 use super::{ADDR_DEFAULT, Connection};
-use crate::duration;
+use crate::{dev_marker, duration};
 
 /// Heading of these options in the help. Each names it, because clap would pass a heading of the structure on
 /// to the options that follow it.
@@ -109,6 +109,7 @@ impl FromArgMatches for Connection {
         // The client reads the variable itself, whose file may be missing.
         let name = options.context.as_deref().filter(|_| !is_variable("context"));
         let context = Context::find_for(name, options.addr.as_deref()).map(|context| context.map(Box::new));
+        let is_named = Context::is_named(name);
         let found = context.as_ref().ok().and_then(Option::as_deref);
         // After `spine context env`, the variables would send a command with `--context` to the wrong cluster.
         let ignores_variables = is_flag("context")
@@ -125,6 +126,8 @@ impl FromArgMatches for Connection {
             notes.extend(options.context.as_deref().and_then(missing_context_note));
         }
         let given = options.addr.as_deref();
+        let current = found.filter(|_| given.is_none() && !is_named);
+        let write_refusal = current.and_then(dev_marker::write_refusal);
         let mut token = options.token.filter(|_| !is_flag("token_file"));
         let mut token_file = match (options.token_file, found) {
             _ if token.is_some() => Ok(None),
@@ -158,7 +161,7 @@ impl FromArgMatches for Connection {
             None => (given.unwrap_or(ADDR_DEFAULT).to_owned(), tls),
         };
         let ConnectionOptions { timeout, stale, .. } = options;
-        Ok(Self { addr, token, token_file, tls, timeout, stale, context, notes })
+        Ok(Self { addr, token, token_file, tls, timeout, stale, context, notes, write_refusal })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

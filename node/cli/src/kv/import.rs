@@ -10,17 +10,21 @@ use std::{
     io::{self, BufReader, Cursor, Read, Seek, Write},
 };
 
+use bytes::Bytes;
 use serde::{
     Deserializer,
     de::{self, SeqAccess, Visitor},
 };
-use spine_client::{Client, Error, proto as v1};
+use spine_client::{
+    Client, Compare, Error, Op,
+    proto::{self as v1, compare::Operand},
+};
 use spine_file::Bounded;
 use spine_model::encoding;
 use tempfile::SpooledTempFile;
 use tokio::{sync::mpsc, task};
 
-use super::transfer::ExportedKey;
+use super::transfer::{ExportedKey, ImportedKey, LeftOut};
 use crate::{
     Streams,
     exit::Failure,
@@ -43,21 +47,25 @@ struct Validated {
 /// Stores all keys of an export. `from` is `-` for the standard input, a file name, or the JSON text itself.
 pub(super) async fn import(client: &Client, streams: &mut Streams<'_>, from: &str) -> Result<(), Failure> {
     let Validated { name, count, source } = validate(streams, from)?;
-    let (sender, mut requests) = mpsc::channel(KEYS_AHEAD);
+    let (sender, mut imported) = mpsc::channel(KEYS_AHEAD);
     let reading = task::spawn_blocking(move || {
         let stopped = |_| Failure::Other("the import has stopped".to_owned());
-        each_key(&name, source, &mut |request| sender.blocking_send(request).map_err(stopped))
+        each_key(&name, source, &mut |key| sender.blocking_send(key).map_err(stopped))
     });
     let bar = progress::steps(streams, "importing", count);
-    let mut done = 0;
-    while let Some(request) = requests.recv().await {
-        let key = String::from_utf8_lossy(&request.key).into_owned();
-        if let Err(error) = client.kv.put_with(request).await {
-            drop(bar);
-            writeln!(streams.err, "{done} of {count} keys are imported; {key:?} {}", fate(&error))?;
-            return Err(error.into());
+    let (mut done, mut left_out) = (0, LeftOut::default());
+    while let Some(ImportedKey { request, is_locked }) = imported.recv().await {
+        let key = request.key.clone();
+        match if is_locked { Ok(false) } else { put_unless_held(client, request).await } {
+            Ok(true) => done += 1,
+            Ok(false) => left_out.add(&key),
+            Err(error) => {
+                drop(bar);
+                let key = String::from_utf8_lossy(&key);
+                writeln!(streams.err, "{done} of {count} keys are imported; {key:?} {}", fate(&error))?;
+                return Err(error.into());
+            }
         }
-        done += 1;
         bar.inc(1);
     }
     drop(bar);
@@ -69,7 +77,19 @@ pub(super) async fn import(client: &Client, streams: &mut Streams<'_>, from: &st
         return Err(failure);
     }
     let keys = if done == 1 { "key" } else { "keys" };
-    Ok(writeln!(streams.out, "{done} {keys} imported")?)
+    writeln!(streams.out, "{done} {keys} imported")?;
+    Ok(left_out.report(streams)?)
+}
+
+/// Stores a key, unless it is locked or leased: a put would detach it from its lease. Returns whether it is stored.
+async fn put_unless_held(client: &Client, request: v1::PutRequest) -> Result<bool, Error> {
+    let has_none = |operand| Compare::key(request.key.clone(), v1::Relation::Equal, operand);
+    let txn = client
+        .kv
+        .txn()
+        .when(has_none(Operand::Lease(Bytes::new())))
+        .when(has_none(Operand::Lock(Bytes::new())));
+    Ok(txn.then(Op::put_with(request)).commit().await?.held)
 }
 
 /// End of the sentence about a key whose write has brought this error.
@@ -116,7 +136,7 @@ fn validate(streams: &mut Streams<'_>, from: &str) -> Result<Validated, Failure>
 }
 
 /// Function that gets each valid key of an export.
-type OnKey<'a> = &'a mut dyn FnMut(v1::PutRequest) -> Result<(), Failure>;
+type OnKey<'a> = &'a mut dyn FnMut(ImportedKey) -> Result<(), Failure>;
 
 fn each_key(name: &str, source: impl Read, on_key: OnKey<'_>) -> Result<(), Failure> {
     let text = encoding::decoding(Bounded::new(source, KEY_IMPORT_BYTES_MAX));
@@ -153,7 +173,7 @@ impl<'de> Visitor<'de> for Keys<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut keys: A) -> Result<(), A::Error> {
         while let Some(key) = keys.next_element::<ExportedKey>()? {
             self.key_bytes.set(0);
-            if let Err(failure) = key.into_request().and_then(&mut *self.on_key) {
+            if let Err(failure) = key.decode().and_then(&mut *self.on_key) {
                 *self.failure = Some(failure);
                 return Err(de::Error::custom("stopped"));
             }

@@ -1,4 +1,6 @@
 //! Keys in the JSON format of `consul kv export`, and `spine kv export`.
+//!
+//! The format has no leases. A copy of a locked or leased key would outlive its holder, so such keys are left out.
 
 use std::io;
 
@@ -16,9 +18,10 @@ use crate::{Streams, exit::Failure, print::JsonList};
 const FIELDS: [&str; 3] = ["key", "flags", "value"];
 /// Field `key_base64` of the mirror's exports, as it is compared.
 const EXACT_KEY: &str = "keybase64";
+/// Field of `GET /v1/kv/?recurse` with the holder of a key's lock.
+const SESSION: &str = "session";
 /// Further fields of Consul's exports and of `GET /v1/kv/?recurse`, which an import ignores.
-const IGNORED_FIELDS: [&str; 6] =
-    ["lockindex", "session", "createindex", "modifyindex", "namespace", "partition"];
+const IGNORED_FIELDS: [&str; 5] = ["lockindex", "createindex", "modifyindex", "namespace", "partition"];
 
 /// A key in Consul's export format. Other tools omit `flags` and empty values, or write `null`.
 #[derive(Debug, Deserialize, Serialize)]
@@ -28,6 +31,9 @@ pub(super) struct ExportedKey {
     /// Name of a key that isn't text. It takes precedence over `key`.
     #[serde(skip)]
     exact_key: Option<Vec<u8>>,
+    /// True if a session held the key when it was read.
+    #[serde(skip)]
+    is_locked: bool,
     flags: u64,
     value: String,
 }
@@ -41,7 +47,7 @@ impl TryFrom<Map<String, Value>> for ExportedKey {
         let mut fields = Map::new();
         for (written, value) in given {
             let name = folded(&written);
-            if name != EXACT_KEY
+            if ![EXACT_KEY, SESSION].contains(&name.as_str())
                 && !FIELDS.contains(&name.as_str())
                 && !IGNORED_FIELDS.contains(&name.as_str())
             {
@@ -58,6 +64,7 @@ impl TryFrom<Map<String, Value>> for ExportedKey {
             Some(_) => Err(format!("the field `{name}` must be a string")),
         };
         let (key, value) = (text("key")?, text("value")?);
+        let is_locked = !text(SESSION)?.is_empty();
         let exact_key = BASE64_STANDARD.decode(text(EXACT_KEY)?);
         let exact_key =
             exact_key.map_err(|error| format!("the field `key_base64` is not base64: {error}"))?;
@@ -66,7 +73,8 @@ impl TryFrom<Map<String, Value>> for ExportedKey {
             return Err("missing field `key`".to_owned());
         }
         let flags = fields.get("flags").map_or(Some(0), Value::as_u64);
-        Ok(Self { key, exact_key, flags: flags.ok_or("the field `flags` must be a whole number")?, value })
+        let flags = flags.ok_or("the field `flags` must be a whole number")?;
+        Ok(Self { key, exact_key, is_locked, flags, value })
     }
 }
 
@@ -75,14 +83,15 @@ impl ExportedKey {
         Ok(Self {
             key: text_of(&kv.key)?.to_owned(),
             exact_key: None,
+            is_locked: false,
             flags: kv.flags,
             value: BASE64_STANDARD.encode(&kv.value),
         })
     }
 
-    /// Request that stores the key. Fails if a server would refuse it for its form or its size.
-    pub(super) fn into_request(self) -> Result<v1::PutRequest, Failure> {
-        let Self { key, exact_key, flags, value } = self;
+    /// Decodes the key. Fails if a server would refuse it for its form or its size.
+    pub(super) fn decode(self) -> Result<ImportedKey, Failure> {
+        let Self { key, exact_key, is_locked, flags, value } = self;
         let value = BASE64_STANDARD.decode(value.replace(['\r', '\n'], ""));
         let value =
             value.map_err(|error| Failure::Other(format!("the value of {key:?} is not base64: {error}")))?;
@@ -105,8 +114,45 @@ impl ExportedKey {
                 "{key:.200} can't be imported: {rejection}; remove it from the input"
             ))
         })?;
-        Ok(request)
+        Ok(ImportedKey { request, is_locked })
     }
+}
+
+/// Valid key of an export.
+pub(super) struct ImportedKey {
+    pub(super) request: v1::PutRequest,
+    /// True if a session held the key when it was read.
+    pub(super) is_locked: bool,
+}
+
+/// Locked and leased keys that an export or an import has left out.
+#[derive(Default)]
+pub(super) struct LeftOut {
+    count: usize,
+    first: String,
+}
+
+impl LeftOut {
+    pub(super) fn add(&mut self, key: &[u8]) {
+        if self.count == 0 {
+            self.first = String::from_utf8_lossy(key).into_owned();
+        }
+        self.count += 1;
+    }
+
+    pub(super) fn report(&self, streams: &mut Streams<'_>) -> io::Result<()> {
+        let Self { count, first } = self;
+        let keys = match count {
+            0 => return Ok(()),
+            1 => format!("{first:?} is"),
+            _ => format!("{first:?} and {} more are", count - 1),
+        };
+        writeln!(streams.err, "note: {keys} left out: a locked or leased key would outlive its holder")
+    }
+}
+
+fn is_held(kv: &v1::KeyValue) -> bool {
+    kv.lease.is_some() || kv.lock.is_some()
 }
 
 fn text_of(key: &[u8]) -> Result<&str, Failure> {
@@ -127,10 +173,17 @@ pub(super) async fn export(
     revision: Option<u64>,
 ) -> Result<(), Failure> {
     let listing = Listing::begin(client, streams, prefix, false, revision).await?;
-    listing.held().try_for_each(|kv| text_of(&kv.key).map(drop))?;
-    let mut list = JsonList::default();
+    listing.held().filter(|kv| !is_held(kv)).try_for_each(|kv| text_of(&kv.key).map(drop))?;
+    let (mut list, mut left_out) = (JsonList::default(), LeftOut::default());
     let printing = listing.print_pages(streams, |streams, page| {
-        let exported: Vec<_> = page.iter().map(ExportedKey::new).collect::<Result<_, _>>()?;
+        let mut exported = Vec::new();
+        for kv in page {
+            if is_held(kv) {
+                left_out.add(&kv.key);
+            } else {
+                exported.push(ExportedKey::new(kv)?);
+            }
+        }
         // Indented with tabs, like Consul's output.
         let indented = serde_json::ser::PrettyFormatter::with_indent(b"\t");
         let mut writer = serde_json::Serializer::with_formatter(Vec::new(), indented);
@@ -138,5 +191,6 @@ pub(super) async fn export(
         Ok(list.extend(streams, &String::from_utf8_lossy(&writer.into_inner()))?)
     });
     printing.await?;
-    Ok(list.finish(streams)?)
+    list.finish(streams)?;
+    Ok(left_out.report(streams)?)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use spine_file::limits::DOCUMENT_BYTES_MAX;
 use spine_mirror::{OldRegistry, TlsPem};
+use spine_server::config::HostPort;
 
 use crate::exit::Failure;
 
@@ -56,6 +57,17 @@ impl OldOptions {
                 None => None,
             },
         };
+        let has_credential = match kind {
+            OldKind::Consul => self.old_token.is_some() || self.old_token_file.is_some(),
+            OldKind::Etcd => self.old_user.is_some(),
+        };
+        if has_credential && tls.ca.is_none() && tls.identity.is_none() && is_remote_without_scheme(&url) {
+            return Err(Failure::Usage(
+                "the credential would go to the old registry in plain text; begin its address with https://, or with \
+                 http:// if the network is protected"
+                    .into(),
+            ));
+        }
         let old = match kind {
             OldKind::Consul => {
                 let from_file = self.old_token_file.as_deref().map(read_token).transpose()?;
@@ -120,6 +132,11 @@ impl OldOptions {
         }
         Ok(url)
     }
+}
+
+fn is_remote_without_scheme(address: &str) -> bool {
+    let at = address.parse::<HostPort>().or_else(|_| format!("{address}:1").parse());
+    !address.contains("://") && !at.is_ok_and(|at| at.is_loopback())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {

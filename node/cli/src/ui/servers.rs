@@ -72,6 +72,9 @@ impl Servers {
     pub(super) async fn forward(&self, head: &Parts, target: &str, body: Body) -> Result<Response, String> {
         let headers = self.headers(&head.headers)?;
         let is_form = head.method == Method::POST;
+        if let Some(refusal) = self.connection.write_refusal.as_ref().filter(|_| is_form) {
+            return Err(refusal.clone());
+        }
         let time = if is_form { FORM_TIME.max(self.connection.timeout) } else { self.connection.timeout };
         let mut body = Some(body).filter(|_| is_form);
         let mut problems = Vec::new();
@@ -129,8 +132,6 @@ async fn known_ports(connection: &Connection, client: &Client) -> Result<Vec<Htt
     // A server's own context names its plain port, which any user could take while the server restarts.
     ports.retain(|port| port.has_tls || !has_tls);
     let members = match client.stale().members.list().await {
-        // An agent speaks plain text, and lists servers that don't.
-        Ok(_) if client.needs_agent() => Vec::new(),
         Ok(members) => members,
         Err(error) if ports.is_empty() => return Err(error.into()),
         Err(_) => Vec::new(),
@@ -140,7 +141,8 @@ async fn known_ports(connection: &Connection, client: &Client) -> Result<Vec<Htt
     for member in members {
         let address = if has_tls { member.addresses.get("https") } else { Some(&member.http_address) };
         // The loopback address of another machine would lead the credential to whoever listens here.
-        let address = address.filter(|address| is_local || !is_loopback(address));
+        let address =
+            address.filter(|address| client.may_use(address) && (is_local || !is_loopback(address)));
         let port =
             address.and_then(|address| address.parse().ok()).map(|address| HttpPort { address, has_tls });
         let new = port.filter(|port| !ports.contains(port));
