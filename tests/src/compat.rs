@@ -128,6 +128,23 @@ pub fn output(program: &mut Command) -> String {
     said.into_owned()
 }
 
+/// Installs Helm from conda-forge. Without micromamba it is compiled, which takes some minutes.
+pub fn helm() -> PathBuf {
+    const VERSION: &str = "4.2.0";
+    let directory = installed("helm", &[], VERSION, |directory| {
+        let prefix = directory.join("prefix");
+        if Command::new("micromamba").arg("--version").output().is_ok() {
+            let package = format!("kubernetes-helm={VERSION}");
+            let create = ["create", "--yes", "--channel=conda-forge", &package, "--prefix"];
+            must(Command::new("micromamba").args(create).arg(prefix));
+        } else {
+            let module = format!("helm.sh/helm/v4/cmd/helm@v{VERSION}");
+            must(Command::new("go").args(["install", &module]).env("GOBIN", prefix.join("bin")));
+        }
+    });
+    directory.join("prefix/bin/helm")
+}
+
 /// Documents of a text in YAML.
 pub fn yaml(text: &str) -> Vec<serde_json::Value> {
     let convert = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";

@@ -163,7 +163,10 @@ impl Proxy {
                 }
                 return response;
             }
-            Err(invalid) if self.host.servers.are_lost() => return refusal(invalid.status, &invalid.text),
+            // This agent couldn't keep a registration that it can't read, even if a server accepted it.
+            Err(invalid) if invalid.is_malformed || self.host.servers.are_lost() => {
+                return refusal(invalid.status, &invalid.text);
+            }
             // A newer server may accept what this agent doesn't understand.
             Ok(None) | Err(_) => {}
         }

@@ -122,7 +122,6 @@ pub(super) struct Tokens {
 /// Body of a request that sets a token.
 #[derive(Deserialize)]
 struct TokenBody {
-    #[serde(alias = "Token")]
     token: String,
 }
 
@@ -170,7 +169,7 @@ impl Tokens {
 
     /// Sets a token from the body of a request. An empty token means none. The error doesn't repeat the body.
     pub(super) fn set(&self, kind: TokenKind, body: &[u8]) -> Result<(), &'static str> {
-        let body = serde_json::from_slice::<TokenBody>(body).ok();
+        let body = spine_model::Reader::REQUEST.read_json::<TokenBody>(body).ok().map(|(body, _)| body);
         let token = body.map(|body| Token::from(body.token.trim())).filter(|token| token.header().is_some());
         let token = token.ok_or(r#"Request decode failed: the body must be {"Token": "SECRET"}"#)?;
         self.replaced.send_modify(|replaced| _ = replaced.insert(kind, token));

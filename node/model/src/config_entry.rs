@@ -114,9 +114,7 @@ pub fn encode(entry: &ConfigEntry) -> String {
 
 /// Checks the fields of an entry's kind, and gives the entry those that the core needs.
 fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Error> {
-    // In the other kinds, unknown names are stored.
-    let is_for_sidecars = entry.kind.is_in_chains() || entry.kind == ConfigKind::ServiceIntentions;
-    if is_for_sidecars && let Some(name) = names::unknown(fields) {
+    if let Some(name) = names::unknown(entry.kind, "", fields) {
         return Err(Error::Malformed(format!("invalid config key {name:?}")));
     }
     check_extensions(fields)?;

@@ -53,13 +53,6 @@ impl Ignored {
             self.further += 1;
         }
     }
-
-    /// Refuses unknown fields after all. This is for an object that lacks an important field, which may be
-    /// misspelt.
-    pub fn check_none_unknown(&self) -> Result<(), Error> {
-        let unknown = self.fields.iter().find(|field| matches!(field.kind, ErrorKind::Unknown { .. }));
-        unknown.cloned().map_or(Ok(()), Err)
-    }
 }
 
 impl fmt::Display for Ignored {

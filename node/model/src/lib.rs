@@ -28,14 +28,14 @@
 //!     meta: BTreeMap<String, String>,
 //! }
 //!
-//! // A request may have unknown fields. The sender is told.
 //! let body = br#"{"url": "http://a/", "MaxWiat": "5s", "Meta": {"My_Key": "b"}}"#;
+//! let error = Reader::REQUEST.read_json::<Probe>(body).unwrap_err();
+//! assert_eq!(error.to_string(), r#"unknown field "MaxWiat" (did you mean MaxWait?)"#);
+//!
+//! // What another release has written may have unknown fields.
 //! let (probe, ignored) = Reader::LENIENT.read_json::<Probe>(body)?;
 //! assert_eq!(probe.meta["My_Key"], "b");
 //! assert_eq!(ignored.to_string(), "MaxWiat");
-//!
-//! let error = Reader::STRICT.read_json::<Probe>(body).unwrap_err();
-//! assert_eq!(error.to_string(), r#"unknown field "MaxWiat" (did you mean MaxWait?)"#);
 //!
 //! // A file may hold secrets in any place, so its errors leave the values out.
 //! let file = syntax::parse_any("url = \"http://a/\"\nmax_wait = \"s3cret\"").unwrap();
@@ -57,6 +57,7 @@
 //! `Namespace` or `Partition` `default`.
 //!
 //! Rules for a declaration:
+//! - The body of a request declares every field that Consul's newest release accepts there.
 //! - No `flatten`, `untagged` or `tag`. With them serde hides the names from the reader.
 //! - The message of a hand-written `Deserialize` may quote the value only at its end, as `{:?}`.
 
@@ -81,5 +82,5 @@ pub mod wire;
 pub use self::{
     error::{Error, ErrorKind, FieldPath, Segment},
     ignored::Ignored,
-    reader::{NoEffect, OneOrMany, Reader, Unread, says_nothing},
+    reader::{NoEffect, OneOrMany, Reader, Unread, says_nothing, with_any_fields},
 };

@@ -140,7 +140,8 @@ fn read_strictly<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
         error.path.0.retain(|segment| matches!(segment, Segment::Name(_)));
         error
     });
-    Ok(read?.0)
+    let (object, ignored) = read?;
+    ignored.fields().first().cloned().map_or(Ok(object), Err)
 }
 
 /// Turns `Policies = ["web"]` into `Policies = [{ Name = "web" }]`. `to_link` converts each text.

@@ -21,19 +21,30 @@ use crate::{
 /// Way to read a type from a parsed value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reader {
-    is_strict: bool,
+    strictness: Strictness,
     /// True if repeated keys are joined, and a list of blocks stands for one block, or one for a list.
     has_blocks: bool,
     is_weak: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Strictness {
+    Lenient,
+    Request,
+    Strict,
+}
+
 impl Reader {
-    /// Reader of the bodies of Consul's API. Unknown fields are [`Ignored`]; empty ones aren't even reported,
-    /// because clients send them unasked. An empty value of any type stands for an empty structure.
-    pub const LENIENT: Self = Self { is_strict: false, has_blocks: false, is_weak: false };
+    /// Reader of the bodies of Consul's API. An unknown field is an error unless it is empty: clients send such
+    /// fields unasked. An empty value of any type stands for an empty structure.
+    pub const REQUEST: Self = Self { strictness: Strictness::Request, has_blocks: false, is_weak: false };
+
+    /// Like [`REQUEST`](Self::REQUEST), but unknown fields are [`Ignored`]. It is for what another release has
+    /// written, and for the few bodies in which Consul accepts any field.
+    pub const LENIENT: Self = Self { strictness: Strictness::Lenient, ..Self::REQUEST };
 
     /// Reader of JSON that people write. An unknown or repeated field is an error.
-    pub const STRICT: Self = Self { is_strict: true, ..Self::LENIENT };
+    pub const STRICT: Self = Self { strictness: Strictness::Strict, ..Self::REQUEST };
 
     /// Reader of files. An unknown field is an error. As in HCL, repeated blocks are the elements of a list or
     /// the parts of one structure, repeated lists are joined, and of other values the last one counts.
@@ -43,6 +54,10 @@ impl Reader {
     /// a boolean, one value to a list, and a list of objects to one object. Nothing becomes a text.
     pub const fn weak(self) -> Self {
         Self { is_weak: true, ..self }
+    }
+
+    fn is_strict(self) -> bool {
+        self.strictness == Strictness::Strict
     }
 
     /// Reads a JSON object, also after the byte order mark that some editors write.
@@ -112,7 +127,17 @@ pub struct Unread;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoEffect;
 
-/// Reads a field for which the lenient reader takes an empty value of another type, such as `[]`, as missing.
+/// Reads a structure in which Consul accepts any field, so that a request's unknown ones are [`Ignored`]. That
+/// doesn't extend to the structures within it.
+pub fn with_any_fields<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    #[derive(Deserialize)]
+    struct AnyFields<T>(T);
+    Ok(AnyFields::deserialize(deserializer)?.0)
+}
+
+/// Reads a field for which a request may have an empty value of another type, such as `[]`, as if it were missing.
 pub(crate) fn unless_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {

@@ -149,7 +149,8 @@ fn field<'a>(finding: &'a Value, name: &str) -> &'a str {
 impl Findings {
     fn advised(&self) -> impl Iterator<Item = &Value> {
         // Only one test schedules backups.
-        let all = self.0.iter().filter(|it| it["measured"] != "none are scheduled");
+        let unscheduled = ["none are scheduled", "none is off the servers' machines"];
+        let all = self.0.iter().filter(move |it| !unscheduled.contains(&field(it, "measured")));
         all.filter(|it| it["remedy"] != "" && !OF_THE_MACHINE.contains(&field(it, "check")))
     }
 }

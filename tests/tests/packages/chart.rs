@@ -22,32 +22,15 @@ use crate::{
     items, old_release, repository, run, sealed, status_of, strings, text, yaml,
 };
 
-const HELM_VERSION: &str = "4.2.0";
 const SECURE: &str = "governance=all,tlsSecret=tls,sealKeySecret=seal,managementTokenSecret=management";
 const TOKEN: &str = "5f0c1d52-7b1e-4c57-9a55-0e6f3b8a2d41";
-
-/// Installs Helm from conda-forge. Without micromamba it is compiled, which takes some minutes.
-fn install_helm() -> PathBuf {
-    let directory = compat::installed("helm", &[], HELM_VERSION, |directory| {
-        let prefix = directory.join("prefix");
-        if Command::new("micromamba").arg("--version").output().is_ok() {
-            let package = format!("kubernetes-helm={HELM_VERSION}");
-            let create = ["create", "--yes", "--channel=conda-forge", &package, "--prefix"];
-            must(Command::new("micromamba").args(create).arg(prefix));
-        } else {
-            let module = format!("helm.sh/helm/v4/cmd/helm@v{HELM_VERSION}");
-            must(Command::new("go").args(["install", &module]).env("GOBIN", prefix.join("bin")));
-        }
-    });
-    directory.join("prefix/bin/helm")
-}
 
 fn helm(arguments: &[&str], values: &str) -> Command {
     helm_in(&repository().join("deploy"), arguments, values)
 }
 
 fn helm_in(deploy: &Path, arguments: &[&str], values: &str) -> Command {
-    let mut helm = Command::new(install_helm());
+    let mut helm = Command::new(compat::helm());
     helm.args(arguments).arg(deploy.join("helm/spine"));
     helm.args(["--namespace=shop", "--kube-version=1.30.0", "--set", values]);
     helm
@@ -366,7 +349,7 @@ fn no_mode_is_passed_unless_a_value_names_it() {
 
 #[test]
 fn on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join() {
-    install_helm();
+    compat::helm();
     sealed("chart::on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join", |place| {
         let first = Release::render(place, "etcd=true");
         let grown = Release::render(place, "replicas=4,foundingSecret=copy");
@@ -400,7 +383,7 @@ fn on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join() {
 
 #[test]
 fn the_pods_of_release_0_4_stay_open_and_empty_ones_join_them() {
-    install_helm();
+    compat::helm();
     let old_binary = old_release::binary();
     sealed("chart::the_pods_of_release_0_4_stay_open_and_empty_ones_join_them", |place| {
         let (old, unchanged) = (Release::render_old(place, ""), Release::render(place, ""));
@@ -435,7 +418,7 @@ fn the_pods_of_release_0_4_stay_open_and_empty_ones_join_them() {
 
 #[test]
 fn with_secrets_the_pods_use_tls_and_ask_for_a_token() {
-    install_helm();
+    compat::helm();
     sealed("chart::with_secrets_the_pods_use_tls_and_ask_for_a_token", |place| {
         make_secrets(place);
         let release = Release::render(place, SECURE);
@@ -452,7 +435,7 @@ fn with_secrets_the_pods_use_tls_and_ask_for_a_token() {
 
 #[test]
 fn without_a_secret_for_the_first_token_the_chart_draws_it() {
-    install_helm();
+    compat::helm();
     sealed("chart::without_a_secret_for_the_first_token_the_chart_draws_it", |place| {
         make_secrets(place);
         let release = Release::render(place, "tlsSecret=tls,replicas=1,etcd=true");

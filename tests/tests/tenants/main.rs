@@ -10,7 +10,8 @@
 //! - B's host runs no probe that A has sent to a server.
 //! - Each route accepts one of A's requests, or is listed as closed and accepts none.
 //!
-//! `outage.rs` repeats that for the time in which the agent has no leader, or no server.
+//! `outage.rs` repeats that for the time in which the agent has no leader, or no server. `marks.rs` lists what A
+//! and a client without a credential can see in each set-up that we ship.
 //!
 //! A stays below the bounds that all clients share, which `SECURITY.md` lists. It knows B's names and ids
 //! from the start. Probes point only at listeners of this test, which runs in a network namespace of its own
@@ -25,10 +26,12 @@
 #![expect(clippy::unwrap_used, clippy::print_stderr, reason = "all of this is tests")]
 
 mod founded;
+mod marks;
 mod messages;
 mod outage;
 mod routes;
 mod script;
+mod shipped;
 mod site;
 mod stranger;
 mod surface;

@@ -29,6 +29,8 @@ const SOON: Duration = Duration::from_secs(30);
 #[serde(deny_unknown_fields)]
 pub(crate) struct Scripts {
     pub(crate) facts: Facts,
+    pub(crate) marked_facts: Facts,
+    pub(crate) aims: Vec<Facts>,
     pub(crate) never_shown: Vec<String>,
     indexes: Vec<String>,
     #[serde(rename = "scripts")]
@@ -132,13 +134,7 @@ impl Step {
         for (name, value) in &self.headers {
             headers.push((name.clone(), words.expand(value)));
         }
-        Request {
-            receiver,
-            from: Ipv4Addr::LOCALHOST.into(),
-            to: site.address(receiver, port),
-            headers,
-            content,
-        }
+        site.request(receiver, Ipv4Addr::LOCALHOST, port, headers, content)
     }
 
     /// Returns the answer, and whether it is the wanted one. Only a step that waits is repeated.

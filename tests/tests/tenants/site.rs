@@ -18,12 +18,20 @@ use spine_tests::{
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use crate::{founded::Founded, routes::Port, words::Facts};
+use crate::{
+    founded::Founded,
+    routes::Port,
+    shipped::{self, SetUp, Shipped},
+    wire::{self, Content},
+    words::Facts,
+};
 
 /// Names of the servers.
 pub(crate) const SERVER_NAMES: [&str; SERVERS] = ["n1", "n2", "n3"];
 /// Stands for the loopback address of B's host: only the agent's probes may reach it.
 const HOST_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// Address of A's machine. Servers know an agent of an earlier release by its address, so A has another one.
+const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 
 const PROBE_ALLOW: &str = "--probe-allow=127.0.0.1/32";
 /// Option for long timeouts between the servers. An election or a lost server on a loaded machine would
@@ -34,6 +42,8 @@ enum Servers {
     /// Servers of `spine serve`, with their addresses for DNS.
     Plain(Cluster, [SocketAddr; SERVERS]),
     Founded(Founded),
+    /// One server, which has the names of all three.
+    Shipped(Shipped),
 }
 
 pub(crate) struct Site {
@@ -41,6 +51,7 @@ pub(crate) struct Site {
     servers: Servers,
     agent_dns: SocketAddr,
     agent_http: SocketAddr,
+    agent_grpc: SocketAddr,
     /// Requests that the listeners have received: path, headers and body.
     probes: Arc<Mutex<Vec<String>>>,
     place: TempDir,
@@ -78,6 +89,21 @@ impl Site {
         Self::around(Servers::Founded(cluster), place, facts).await
     }
 
+    /// The same with a set-up that we ship. DNS has no token.
+    pub(crate) async fn ship(set_up: SetUp, facts: &mut Facts) -> Self {
+        let place = TempDir::with_prefix(&facts["directory"]).unwrap();
+        let server = tokio::task::block_in_place(|| Shipped::start(set_up, place.path(), &[PROBE_ALLOW]));
+        issue_grants(&server.recovery_file(), facts);
+        facts.insert("founder-token".into(), server.token());
+        Self::around(Servers::Shipped(server), place, facts).await
+    }
+
+    /// Server of a site from [`Self::ship`].
+    pub(crate) fn shipped(&mut self) -> &mut Shipped {
+        let Servers::Shipped(server) = &mut self.servers else { panic!("this set-up isn't shipped") };
+        server
+    }
+
     /// Servers of a site from [`Self::found`].
     pub(crate) fn founded(&mut self) -> &mut Founded {
         let Servers::Founded(cluster) = &mut self.servers else { panic!("no `spine init` has run") };
@@ -90,11 +116,12 @@ impl Site {
             servers,
             agent_dns: free_address(),
             agent_http: free_address(),
+            agent_grpc: free_address(),
             probes: Arc::default(),
             place,
         };
-        let shared = site.listen(Ipv4Addr::LOCALHOST, &facts["b-value"]).await;
-        let on_host = site.listen(HOST_LOOPBACK, &facts["b-value"]).await;
+        let shared = site.listen(Ipv4Addr::LOCALHOST, &facts["b-response"]).await;
+        let on_host = site.listen(HOST_LOOPBACK, &facts["b-response"]).await;
         facts.insert("listener".into(), shared.to_string());
         facts.insert("listener-port".into(), shared.port().to_string());
         facts.insert("host-listener".into(), on_host.to_string());
@@ -128,22 +155,51 @@ impl Site {
                 command.args(["--token", token, "--join", &all(Port::Http), "--dns-servers", &all(Port::Dns)])
             }
             Servers::Founded(cluster) => command.args(["--join", &cluster.invite("host")]),
+            Servers::Shipped(server) => command.args(["--join", &server.invite_host()]),
         };
         command
             .arg("--probe-allow=127.0.0.1/32,127.0.0.2/32")
             .arg(format!("--http-addr={}", self.agent_http))
+            .arg(format!("--grpc-addr={}", self.agent_grpc))
             .arg(format!("--dns-addr={}", self.agent_dns))
             .arg("--data-dir")
             .arg(self.place.path().join("agent"));
         self.agent.start(&mut command).unwrap();
     }
 
-    /// Address of a port of a server, or of `agent`.
-    pub(crate) fn address(&self, receiver: &str, port: Port) -> SocketAddr {
+    /// Address from which A reaches the servers.
+    pub(crate) fn elsewhere(&self) -> Ipv4Addr {
+        if matches!(self.servers, Servers::Shipped(_)) { shipped::CLIENT } else { ELSEWHERE }
+    }
+
+    /// Request to a port of a server, or of `agent`.
+    pub(crate) fn request(
+        &self,
+        receiver: &'static str,
+        from: Ipv4Addr,
+        port: Port,
+        headers: Vec<(String, String)>,
+        content: Content,
+    ) -> wire::Request {
+        let tls = match (&self.servers, &content) {
+            _ if receiver == "agent" => None,
+            (Servers::Shipped(server), Content::Http { .. }) => Some(server.tls("http/1.1")),
+            (Servers::Shipped(server), Content::Grpc(..)) => Some(server.tls("h2")),
+            _ => None,
+        };
+        wire::Request { receiver, from: from.into(), to: self.address(receiver, port), tls, headers, content }
+    }
+
+    fn address(&self, receiver: &str, port: Port) -> SocketAddr {
         let Some(at) = SERVER_NAMES.iter().position(|name| *name == receiver) else {
-            return if port == Port::Dns { self.agent_dns } else { self.agent_http };
+            return match port {
+                Port::Dns => self.agent_dns,
+                Port::Grpc => self.agent_grpc,
+                Port::Http | Port::Etcd => self.agent_http,
+            };
         };
         match (&self.servers, port) {
+            (Servers::Shipped(_), port) => Shipped::address(port),
             (Servers::Founded(_), port) => Founded::address(at, port),
             (Servers::Plain(_, dns), Port::Dns) => dns[at],
             (Servers::Plain(cluster, _), Port::Http) => cluster.http(at),
@@ -162,6 +218,7 @@ impl Site {
         let of_servers: String = match &self.servers {
             Servers::Plain(cluster, _) => (0..SERVERS).map(|at| cluster.output(at)).collect(),
             Servers::Founded(cluster) => cluster.output(),
+            Servers::Shipped(server) => server.output(),
         };
         let all = of_servers + &self.agent.output();
         let lines = all.lines().filter(|line| line.contains("panicked"));

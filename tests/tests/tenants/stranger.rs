@@ -20,8 +20,6 @@ use crate::{
     words::{Facts, GRAMMAR, Words},
 };
 
-/// Address of A's machine. Servers know an agent of an earlier release by its address, so A has another one.
-const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 /// Number of requests for whose answers A waits at a time.
 const AT_ONCE: usize = 12;
 /// Time after which A goes on without the end of an answer. The request stays open.
@@ -83,9 +81,14 @@ impl Stranger {
             let mut request = generate(route, site, &mut words);
             request.headers.retain(|(name, _)| !self.left_out.contains(name));
             self.headers.extend(request.headers.iter().map(|(name, _)| name.clone()));
-            requests.push((route, Arc::new(request)));
+            requests.push((route, request));
         }
-        let sent = stream::iter(requests).map(|(route, request)| OpenRequest::send(route, request));
+        self.send_these(requests).await;
+    }
+
+    /// Sends requests in their order.
+    pub(crate) async fn send_these(&mut self, requests: Vec<(&'static Route, Request)>) {
+        let sent = stream::iter(requests).map(|(route, request)| OpenRequest::send(route, request.into()));
         self.open.extend(sent.buffer_unordered(AT_ONCE).collect::<Vec<_>>().await);
     }
 
@@ -126,7 +129,7 @@ impl OpenRequest {
 }
 
 fn generate(route: &Route, site: &Site, words: &mut Words<'_>) -> Request {
-    let content = content(route, words);
+    let content = content(route, None, words);
     let is_grpc = matches!(content, Content::Grpc(..));
     let mut headers = Vec::new();
     if words.is_tame() || words.chance(93) {
@@ -150,14 +153,16 @@ fn generate(route: &Route, site: &Site, words: &mut Words<'_>) -> Request {
     let (receiver, from) = if route.is_of_agent {
         ("agent", Ipv4Addr::LOCALHOST)
     } else {
-        (*words.pick(&SERVER_NAMES), ELSEWHERE)
+        (*words.pick(&SERVER_NAMES), site.elsewhere())
     };
-    Request { receiver, from: from.into(), to: site.address(receiver, route.port), headers, content }
+    site.request(receiver, from, route.port, headers, content)
 }
 
-fn content(route: &Route, words: &mut Words<'_>) -> Content {
+/// Generates a request from the template at this position, or from any.
+pub(crate) fn content(route: &Route, position: Option<usize>, words: &mut Words<'_>) -> Content {
     let template = |words: &mut Words<'_>| {
-        let template = words.pick(&GRAMMAR.routes[&route.name]);
+        let templates = &GRAMMAR.routes[&route.name];
+        let template = &templates[position.unwrap_or_else(|| words.below(templates.len()))];
         let (first, second) = template.split_once(' ').unwrap_or((template, ""));
         (words.expand(first), words.expand(second))
     };

@@ -176,7 +176,7 @@ impl Verdict {
 }
 
 /// A text as it is, in hexadecimal, and as it appears in base64 at each of the three possible offsets.
-fn forms(text: &str) -> Vec<String> {
+pub(crate) fn forms(text: &str) -> Vec<String> {
     let mut forms = vec![text.to_owned(), hex::encode(text)];
     for skipped in 0..3 {
         let rest = &text.as_bytes()[skipped..];

@@ -28,9 +28,10 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use serde_json::Value;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpSocket, TcpStream},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpSocket,
 };
+use tokio_rustls::TlsConnector;
 
 use crate::messages::path_of;
 
@@ -42,6 +43,7 @@ pub(crate) struct Request {
     pub(crate) receiver: &'static str,
     pub(crate) from: IpAddr,
     pub(crate) to: SocketAddr,
+    pub(crate) tls: Option<TlsConnector>,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) content: Content,
 }
@@ -81,6 +83,17 @@ impl Request {
         socket.bind((self.from, 0).into())?;
         let stream = socket.connect(self.to).await?;
         stream.set_nodelay(true)?;
+        match &self.tls {
+            Some(tls) => self.exchange_on(tls.connect(self.to.ip().into(), stream).await?, answer).await,
+            None => self.exchange_on(stream, answer).await,
+        }
+    }
+
+    async fn exchange_on(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        answer: &Mutex<Answer>,
+    ) -> Result<(), Failure> {
         let mut head = http::Request::builder();
         for (name, value) in &self.headers {
             head = head.header(name, value);
@@ -192,7 +205,7 @@ fn unpacked(packed: &[u8]) -> Result<Vec<u8>, Failure> {
 }
 
 async fn ask_dns(
-    mut stream: TcpStream,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
     kind: &str,
     name: &str,
     answer: &Mutex<Answer>,

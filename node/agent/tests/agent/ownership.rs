@@ -135,13 +135,13 @@ async fn without_a_server_changes_are_kept_and_names_resolve_also_after_a_restar
     first.stop().await.unwrap();
 
     for (path, body) in [
-        (REGISTER, r#"{"Name": "new", "Prot": 80, "Check": {"TTL": "1h"}}"#),
+        (REGISTER, r#"{"Name": "new", "Check": {"TTL": "1h", "Method": "GET"}}"#),
         ("/v1/agent/service/deregister/old", ""),
         ("/v1/agent/maintenance?enable=true", ""),
     ] {
         let kept = ask(local, &format!("PUT {path}"), body).await;
         assert_eq!((kept.status, kept.header("x-spine-deferred")), (200, Some("true")), "{}", kept.body);
-        assert_eq!(kept.header("x-spine-ignored-fields"), (path == REGISTER).then_some("Prot"));
+        assert_eq!(kept.header("x-spine-ignored-fields"), (path == REGISTER).then_some("Check.Method"));
     }
     before.stop().await;
     assert!(!fs::read_to_string(data.path().join("web7/answers.json")).unwrap().contains("color"));
@@ -150,7 +150,9 @@ async fn without_a_server_changes_are_kept_and_names_resolve_also_after_a_restar
     let local = after.http.unwrap();
     assert_eq!(resolve(&after).await, Some(1));
     assert_eq!(nodes(&ask(local, &format!("GET {PASSING}"), "").await), ["web7"]);
-    assert_eq!(ask(local, &format!("PUT {REGISTER}"), r#"{"Port": 1}"#).await.status, 400);
+    for wrong in [r#"{"Port": 1}"#, r#"{"Name": "typo", "HealthCheck": {"TTL": "1h"}}"#] {
+        assert_eq!(ask(local, &format!("PUT {REGISTER}"), wrong).await.status, 400);
+    }
     put(local, "/v1/agent/check/warn/service:new?note=slow", "").await;
     assert_eq!(ask(local, "GET /v1/agent/self", "").await.json()["Config"]["NodeName"], "web7");
     let services = ask(local, "GET /v1/agent/services?filter=Service!%3Dweb", "").await.json();

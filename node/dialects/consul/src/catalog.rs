@@ -26,7 +26,7 @@ use super::{
 
 /// Registers a node, a service and checks in one step.
 pub(crate) async fn register(call: Call) -> HandlerResult {
-    let (body, mut ignored) = Reader::LENIENT.read_json::<RegisterBody>(&call.body)?;
+    let (body, mut ignored) = Reader::REQUEST.read_json::<RegisterBody>(&call.body)?;
     call.dialect.check_datacenter(&body.datacenter)?;
     if body.node.is_empty() || (body.address.is_empty() && !body.skip_node_update) {
         return Err(Failure::MissingNodeAndAddress);

@@ -16,13 +16,13 @@ pub(super) static ROUTES: &[Route] = route_table! {
     "/v1/connect/ca/roots" GET roots::roots as KEPT_READ;
     "/v1/connect/intentions/"
         GET by_id::get as READ,
-        POST by_id::create as ACCESS_WRITE,
-        PUT by_id::update as ACCESS_WRITE,
-        DELETE by_id::delete as ACCESS_WRITE;
+        POST by_id::create as WRITE,
+        PUT by_id::update as WRITE,
+        DELETE by_id::delete as WRITE;
     "/v1/connect/intentions/check" GET intentions::check as READ;
     "/v1/connect/intentions/exact"
         GET intentions::get as READ,
-        PUT intentions::put as ACCESS_WRITE,
-        DELETE intentions::delete as ACCESS_WRITE;
+        PUT intentions::put as WRITE,
+        DELETE intentions::delete as WRITE;
     "/v1/connect/intentions/match" GET intentions::matching as READ;
 };

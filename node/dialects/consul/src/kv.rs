@@ -162,7 +162,7 @@ fn value(call: &Call) -> Result<Bytes, Failure> {
     match call.encoding {
         Encoding::Base64 => Ok(call.body.clone()),
         Encoding::Hex => {
-            let HexBody { value } = body::decode(call)?;
+            let HexBody { value } = body::decode_leniently(call)?;
             let bytes = hex::decode(value).map_err(|error| Failure::Decode(format!("Value: {error}")))?;
             Ok(bytes.into())
         }

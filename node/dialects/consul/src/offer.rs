@@ -82,11 +82,20 @@ pub struct InvalidOffer {
     pub status: StatusCode,
     /// Its text.
     pub text: String,
+    /// True if the body can't be read, for example because of an unknown field.
+    pub is_malformed: bool,
 }
 
 impl From<Failure> for InvalidOffer {
     fn from(failure: Failure) -> Self {
-        Self { status: failure.status(), text: failure.to_string() }
+        let is_malformed = matches!(failure, Failure::Decode(_));
+        Self { status: failure.status(), text: failure.to_string(), is_malformed }
+    }
+}
+
+impl From<spine_model::Error> for InvalidOffer {
+    fn from(error: spine_model::Error) -> Self {
+        Failure::from(error).into()
     }
 }
 
@@ -96,7 +105,7 @@ impl ServiceOffer {
     /// # Errors
     /// Every server would refuse it.
     pub fn decode(json: &[u8]) -> Result<(Self, Vec<CheckOffer>), InvalidOffer> {
-        let (body, mut ignored) = ServiceBody::read(json).map_err(Failure::from)?;
+        let (body, mut ignored) = Reader::REQUEST.read_json(json)?;
         Self::new(body, &mut ignored)
     }
 
@@ -168,7 +177,7 @@ impl CheckOffer {
     /// # Errors
     /// Every server would refuse it.
     pub fn decode(json: &[u8]) -> Result<Self, InvalidOffer> {
-        let (body, mut ignored) = Reader::LENIENT.read_json(json).map_err(Failure::from)?;
+        let (body, mut ignored) = Reader::REQUEST.read_json(json)?;
         Self::new(&body, &mut ignored)
     }
 
@@ -291,7 +300,7 @@ impl TryFrom<Node> for ServiceOffer {
     type Error = InvalidOffer;
 
     fn try_from(stored: Node) -> Result<Self, InvalidOffer> {
-        let (body, mut ignored) = Reader::LENIENT.read(&stored).map_err(Failure::from)?;
+        let (body, mut ignored) = Reader::LENIENT.read(&stored)?;
         Ok(Self::new(body, &mut ignored)?.0)
     }
 }
@@ -328,7 +337,7 @@ mod tests {
     #[test]
     fn offers_that_release_0_5_stored_equal_their_registrations() {
         let sent = json!({
-            "Name": "web", "Port": 80, "Meta": {"A_b": "c"}, "Future": 1, "Check": {"TTL": "9s", "Status": "passing"},
+            "Name": "web", "Port": 80, "Meta": {"A_b": "c"}, "Check": {"TTL": "9s", "Status": "passing"},
             "Connect": {"SidecarService": {"Check": {"TCP": "a:1", "Interval": "5s"}}}
         });
         let stored = json!([

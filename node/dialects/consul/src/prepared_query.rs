@@ -181,7 +181,7 @@ async fn change(call: &Call, update: PreparedQueryUpdate) -> Result<(), Failure>
 }
 
 fn decode(call: &Call) -> Result<(PreparedQuery, Ignored), Failure> {
-    let (query, mut ignored) = Reader::LENIENT.read_json::<PreparedQuery>(&call.body)?;
+    let (query, mut ignored) = Reader::REQUEST.read_json::<PreparedQuery>(&call.body)?;
     query.add_ignored_fields(call.datacenter(), &mut ignored);
     query.add_idle_failover(&call.dialect.link_names(), &mut ignored);
     Ok((query, ignored))

@@ -138,48 +138,48 @@ static ROUTES: &[Route] = route_table! {
     "/v1/session/list" GET session::list as TABLE_READ;
     "/v1/txn" PUT txn::apply as TRANSACTION;
 
-    "/v1/acl/bootstrap" PUT acl::token::bootstrap as ACCESS_WRITE;
+    "/v1/acl/bootstrap" PUT acl::token::bootstrap as WRITE;
     "/v1/acl/token/"
         GET acl::token::read as READ,
-        PUT acl::token::write as ACCESS_WRITE,
-        DELETE acl::token::delete as ACCESS_WRITE;
+        PUT acl::token::write as WRITE,
+        DELETE acl::token::delete as WRITE;
     "/v1/acl/token/self" GET acl::token::read_self as READ;
     "/v1/acl/tokens" GET acl::token::list as TABLE_READ;
     "/v1/acl/policy/"
         GET acl::policy::read as READ,
-        PUT acl::policy::write as ACCESS_WRITE,
-        DELETE acl::policy::delete as ACCESS_WRITE;
+        PUT acl::policy::write as WRITE,
+        DELETE acl::policy::delete as WRITE;
     "/v1/acl/policy/name/" GET acl::policy::named as READ;
     "/v1/acl/policies" GET acl::policy::list as TABLE_READ;
     "/v1/acl/role/"
         GET acl::role::read as READ,
-        PUT acl::role::write as ACCESS_WRITE,
-        DELETE acl::role::delete as ACCESS_WRITE;
+        PUT acl::role::write as WRITE,
+        DELETE acl::role::delete as WRITE;
     "/v1/acl/role/name/" GET acl::role::named as READ;
     "/v1/acl/roles" GET acl::role::list as TABLE_READ;
     "/v1/acl/templated-policy/name/" GET acl::template::named as READ;
-    "/v1/acl/templated-policy/preview/" POST acl::template::preview as ACCESS_WRITE;
+    "/v1/acl/templated-policy/preview/" POST acl::template::preview as WRITE;
     "/v1/acl/templated-policies" GET acl::template::list as READ;
     "/v1/acl/auth-method/"
         GET acl::auth_method::read as READ,
-        PUT acl::auth_method::write as ACCESS_WRITE,
-        DELETE acl::auth_method::delete as ACCESS_WRITE;
+        PUT acl::auth_method::write as WRITE,
+        DELETE acl::auth_method::delete as WRITE;
     "/v1/acl/auth-methods" GET acl::auth_method::list as READ;
     "/v1/acl/binding-rule/"
         GET acl::binding_rule::read as READ,
-        PUT acl::binding_rule::write as ACCESS_WRITE,
-        DELETE acl::binding_rule::delete as ACCESS_WRITE;
+        PUT acl::binding_rule::write as WRITE,
+        DELETE acl::binding_rule::delete as WRITE;
     "/v1/acl/binding-rules" GET acl::binding_rule::list as READ;
-    "/v1/acl/login" PUT acl::login::login as ACCESS_WRITE, POST acl::login::login as ACCESS_WRITE;
-    "/v1/acl/logout" PUT acl::login::logout as ACCESS_WRITE, POST acl::login::logout as ACCESS_WRITE;
-    "/v1/acl/oidc/auth-url" POST acl::login::auth_url as ACCESS_WRITE;
-    "/v1/acl/oidc/callback" POST acl::login::callback as ACCESS_WRITE;
+    "/v1/acl/login" PUT acl::login::login as WRITE, POST acl::login::login as WRITE;
+    "/v1/acl/logout" PUT acl::login::logout as WRITE, POST acl::login::logout as WRITE;
+    "/v1/acl/oidc/auth-url" POST acl::login::auth_url as WRITE;
+    "/v1/acl/oidc/callback" POST acl::login::callback as WRITE;
     "/v1/acl/replication" GET acl::replication as READ;
     "/v1/acl/"
         GET acl::other as READ,
-        PUT acl::other as ACCESS_WRITE,
-        POST acl::other as ACCESS_WRITE,
-        DELETE acl::other as ACCESS_WRITE;
+        PUT acl::other as WRITE,
+        POST acl::other as WRITE,
+        DELETE acl::other as WRITE;
 
     "/v1/spine/audit" GET audit::list as TABLE_READ;
 
@@ -326,13 +326,10 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     } else {
         (method.handler)(call).await?
     };
-    let Some(ignored) = ignored.get() else {
-        return Ok(reply);
-    };
-    if method.class.is_protective {
-        crate::body::warn_of_ignored(route.path, ignored);
-    }
-    Ok(reply.with_ignored(ignored))
+    Ok(match ignored.get() {
+        Some(ignored) => reply.with_ignored(ignored),
+        None => reply,
+    })
 }
 
 /// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do

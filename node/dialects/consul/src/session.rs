@@ -57,7 +57,8 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     struct Created {
         id: String,
     }
-    let body: SessionBody = if call.body.is_empty() { SessionBody::default() } else { body::decode(&call)? };
+    let body: SessionBody =
+        if call.body.is_empty() { SessionBody::default() } else { body::decode_leniently(&call)? };
     let given = ttl(&body.ttl)?;
     // Only with its text can a session show another TTL than that of its lease.
     let keeps_text = call.registry().rules() >= Feature::SpellingsKept.level();

@@ -34,8 +34,9 @@ use super::{
 
 /// Element of the body: an object with one field, which names the kind of the operation.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 struct OpBody {
+    #[serde(rename = "KV")]
     kv: Option<KvBody>,
     node: Option<NodeBody>,
     service: Option<ServiceOpBody>,
@@ -211,7 +212,7 @@ fn compile(body: &Bytes, ignored: &mut Ignored) -> Result<Compiled, Failure> {
     let mut ops = Vec::new();
     let mut errors = Vec::new();
     for (op_index, element) in elements.into_iter().enumerate() {
-        let read = Reader::LENIENT.read::<OpBody>(&syntax::Node::Object(element));
+        let read = Reader::REQUEST.read::<OpBody>(&syntax::Node::Object(element));
         let (element, mut nested) = read.map_err(|error| parse(format!("[{op_index}]: {error}")))?;
         let compiled = element.compile(&mut nested);
         ignored.add_below(|| format!("[{op_index}]"), nested);
@@ -242,7 +243,7 @@ impl OpBody {
     fn compile(self, ignored: &mut Ignored) -> Result<(RequestedOp, CatalogOp), InvalidOp> {
         let row = match self {
             Self { kv: Some(kv), .. } => {
-                let compiled = kv.compile(ignored).map_err(InvalidOp::Body)?;
+                let compiled = kv.compile().map_err(InvalidOp::Body)?;
                 let (asked, op) = compiled.map_err(|what| InvalidOp::Operation(Failure::BadRequest(what)))?;
                 return Ok((RequestedOp::Key(asked), CatalogOp::Keys(op)));
             }

@@ -62,6 +62,9 @@ body! {
         "FailuresBeforeWarning" failures_before_warning: u32,
         "FailuresBeforeCritical" failures_before_critical: u32,
         "OutputMaxSize" output_max_size: Value,
+        "Token" token: NoEffect,
+        "ProxyHTTP" proxy_http: NoEffect,
+        "ProxyGRPC" proxy_grpc: NoEffect,
     }
 }
 

@@ -10,7 +10,7 @@ use spine_core::{
 use super::{
     CheckBody, DetailedCheck, InvalidDefinition, LocalityBody, ServiceBody, check::status, optional, text_map,
 };
-use crate::{Ignored, Reader, Unread, wire::monitor};
+use crate::{Ignored, NoEffect, Reader, Unread, wire::monitor, with_any_fields};
 
 body! {
     /// Body of `catalog/register`.
@@ -28,6 +28,7 @@ body! {
         "SkipNodeUpdate" skip_node_update: bool,
         /// Python's clients repeat their token here.
         "WriteRequest" write_request: Unread,
+        "Token" token: NoEffect,
     }
 }
 
@@ -42,6 +43,7 @@ body! {
         "Output" output: String,
         "ServiceID" service_id: String,
         /// It is stored for the monitor.
+        #[serde(deserialize_with = "with_any_fields")]
         "Definition" definition: CheckBody,
         "Type" kind: String,
         /// Only transactions use it.
@@ -50,6 +52,7 @@ body! {
         "ServiceTags" service_tags: Unread,
         "Interval" interval: Unread,
         "Timeout" timeout: Unread,
+        "ExposedPort" exposed_port: Unread,
     }
 }
 

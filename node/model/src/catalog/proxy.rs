@@ -11,7 +11,7 @@ use spine_core::{
 
 use super::{InvalidDefinition, ServiceBody, is_default, refuse};
 use crate::{
-    NoEffect, OneOrMany,
+    NoEffect, OneOrMany, Unread,
     config_entry::{Check, settings::UpstreamSettings},
     reader::unless_empty,
     says_nothing,
@@ -24,6 +24,7 @@ body! {
         "DestinationServiceID" destination_service_id: String,
         "LocalServiceAddress" local_service_address: String,
         "LocalServicePort" local_service_port: u16,
+        "LocalServicePorts" local_service_ports: NoEffect,
         "LocalServiceSocketPath" local_service_socket_path: String,
         "Mode" mode: String,
         #[serde(deserialize_with = "unless_empty")]
@@ -52,6 +53,7 @@ body! {
         #[serde(deserialize_with = "unless_empty")]
         "Config" config: Map<String, Value>,
         "MeshGateway" mesh_gateway: NoEffect,
+        "CentrallyConfigured" centrally_configured: Unread,
     }
 }
 

@@ -9,12 +9,7 @@ use spine_core::{
 };
 
 use super::{CheckBody, ConnectBody, DetailedCheck, InvalidDefinition, ProxyBody, proxy::is_blank, text_map};
-use crate::{
-    Error, Ignored, Reader, Unread,
-    names::is_same,
-    reader::repeatable,
-    syntax::{self, Member, Node, Object},
-};
+use crate::{Ignored, NoEffect, Unread, reader::repeatable, with_any_fields};
 
 body! {
     /// Service. Its name is in `Name` for an agent, and in `Service` for the catalog.
@@ -34,12 +29,14 @@ body! {
         "Weights" weights: WeightsBody,
         "EnableTagOverride" enable_tag_override: bool,
         "Proxy" proxy: ProxyBody,
+        #[serde(deserialize_with = "with_any_fields")]
         "Connect" connect: ConnectBody,
         #[serde(deserialize_with = "repeatable")]
         "Check" check: Vec<CheckBody>,
         "Checks" checks: Vec<CheckBody>,
         /// Only transactions use it.
         "ModifyIndex" modify_index: u64,
+        "Token" token: NoEffect,
         "Datacenter" datacenter: Unread,
         "ContentHash" content_hash: Unread,
     }
@@ -100,20 +97,6 @@ pub struct Sidecar {
 }
 
 impl ServiceBody {
-    /// Reads the body of `agent/service/register`.
-    pub fn read(json: &[u8]) -> Result<(Self, Ignored), Error> {
-        let (body, ignored) = Reader::LENIENT.read_json::<Self>(json)?;
-        // An empty check counts as none, and a service without checks is passing. A typo must not have that
-        // effect. The check is read alone, because other fields may have filled the report.
-        if !ignored.is_empty() && body.check.iter().any(CheckBody::is_empty) {
-            let Object { line, members } = syntax::from_json(json).unwrap_or_default();
-            let checks = members.into_iter().filter(|member| is_same("Check", &member.key));
-            let members = checks.map(|member| Member { key: "Check".to_owned(), ..member }).collect();
-            Reader::LENIENT.read::<Self>(&Node::Object(Object { line, members }))?.1.check_none_unknown()?;
-        }
-        Ok((body, ignored))
-    }
-
     /// Takes the checks out, in the order of their numbers. An empty `Check` counts as none.
     pub fn take_checks(&mut self) -> Vec<CheckBody> {
         let first = mem::take(&mut self.check).into_iter().filter(|check| !check.is_empty());
@@ -150,10 +133,12 @@ impl ServiceBody {
                 "Must provide service name (Service.Service) when service ID is provided",
             ));
         }
-        for (name, checks) in [("Check", &self.check), ("Checks", &self.checks)] {
-            if !checks.iter().all(CheckBody::is_empty) {
-                ignored.add(name);
-            }
+        // Without its checks, the instance would always pass.
+        if !self.check.iter().chain(&self.checks).all(CheckBody::is_empty) {
+            return Err(InvalidDefinition::Inconsistent(
+                "Service has no field Check or Checks here: put the checks beside it, or use \
+                 /v1/agent/service/register",
+            ));
         }
         self.convert(&self.service, ignored)
     }

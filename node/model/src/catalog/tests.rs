@@ -4,13 +4,13 @@ use super::*;
 use crate::Reader;
 
 fn ignored_by_agent(body: &Value) -> String {
-    let (body, mut ignored) = ServiceBody::read(body.to_string().as_bytes()).unwrap();
+    let (body, mut ignored) = Reader::REQUEST.read_json::<ServiceBody>(body.to_string().as_bytes()).unwrap();
     body.for_agent(&mut ignored).unwrap();
     ignored.to_string()
 }
 
 fn ignored_by_catalog(body: &Value) -> String {
-    let (body, mut ignored) = Reader::LENIENT.read_json::<RegisterBody>(body.to_string().as_bytes()).unwrap();
+    let (body, mut ignored) = Reader::REQUEST.read_json::<RegisterBody>(body.to_string().as_bytes()).unwrap();
     body.convert(&mut ignored).unwrap();
     ignored.to_string()
 }
@@ -27,7 +27,7 @@ fn no_field_of_a_check_is_dropped_silently() {
     ];
     let values = [json!("warning"), json!("7s"), json!(7), json!(true), json!(["a"]), json!({"A": ["b"]})];
     let convert = |body: &Value| {
-        let (body, mut ignored) = Reader::LENIENT.read_json::<CheckBody>(body.to_string().as_bytes()).ok()?;
+        let (body, mut ignored) = Reader::REQUEST.read_json::<CheckBody>(body.to_string().as_bytes()).ok()?;
         Some((body.convert(&mut ignored).ok()?, ignored.to_string()))
     };
     let mut accepted = 0;
@@ -55,17 +55,20 @@ fn no_field_of_a_check_is_dropped_silently() {
 fn fields_without_effect_are_named_by_their_paths() {
     let tcp = json!({"TCP": "a:1", "Interval": "9s", "Method": "GET"});
     let body = json!({
-        "Name": "a", "Tgas": ["b"], "Check": tcp, "Checks": [{"TTL": "9s", "ServiceID": "other"}],
+        "Name": "a", "Token": "b", "Check": tcp, "Checks": [{"TTL": "9s", "ServiceID": "other"}],
         "Connect": {"SidecarService": {"Checks": [tcp], "Proxy": {"MeshGateway": {"Mode": "local"}}}}
     });
-    let expected = "Tgas, Connect.SidecarService.Proxy.MeshGateway, Connect.SidecarService.Checks[0].Method, \
+    let expected = "Connect.SidecarService.Proxy.MeshGateway, Token, Connect.SidecarService.Checks[0].Method, \
                     Check.Method, Checks[0].ServiceID";
     assert_eq!(ignored_by_agent(&body), expected);
     let body = json!({
-        "Node": "n", "Service": {"Service": "a", "Name": "b", "Check": tcp},
-        "Check": {"Name": "c", "HTTP": "http://a/", "Definition": {"Args": ["x"], "TCP": "a:1"}}
+        "Node": "n", "Service": {"Service": "a", "Name": "b"},
+        "Check": {"Name": "c", "Definition": {"SessionName": "s", "Args": ["x"], "TCP": "a:1"}}
     });
-    assert_eq!(ignored_by_catalog(&body), "Check.HTTP, Service.Check, Service.Name, Check.Definition.Args");
+    assert_eq!(
+        ignored_by_catalog(&body),
+        "Check.Definition.SessionName, Service.Name, Check.Definition.Args"
+    );
 }
 
 #[test]
@@ -81,12 +84,4 @@ fn a_response_that_is_written_back_has_no_ignored_field() {
         "ExposedPort": 0, "Definition": {"HTTP": "http://a/", "Timeout": "0s", "Header": null}, "CreateIndex": 3
     });
     assert_eq!(ignored_by_catalog(&json!({"Node": "n", "Service": service, "Checks": [check]})), "");
-}
-
-#[test]
-fn a_misspelt_check_is_refused_however_many_other_fields_are_unknown() {
-    let mut body: Value = ('a'..='z').map(|letter| (letter.to_string(), 1)).collect();
-    body["check"] = json!({"htp": "http://a/"});
-    let error = ServiceBody::read(body.to_string().as_bytes()).unwrap_err();
-    assert_eq!(error.to_string(), r#"unknown field "Check.htp" (did you mean HTTP?)"#);
 }

@@ -7,6 +7,7 @@ use std::{collections::HashMap, sync::LazyLock};
 
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
+use spine_core::ConfigKind;
 
 use super::Error;
 use crate::{
@@ -89,8 +90,42 @@ const FIELDS: [(Form, &str); 14] = [
     (Form::Keyed, "Failover Subsets"),
     (Form::TextMap, "Add LegacyMeta Meta Set"),
     (Form::Opaque, "Arguments Config"),
-    (Form::Any, "BaseInterval CacheDuration MaxInterval TTL"),
+    (Form::Any, "BaseInterval BodyMode CacheDuration ExtProc HeadersMode MaxBodyBytes MaxInterval Processing Request \
+        Response StatPrefix TTL TrailersMode"),
 ];
+
+/// Fields of an entry, and of the objects in it, into which a field of another level easily slips. There it would
+/// have no effect: a route with `PathPrefix` directly in `Match` would take every request.
+#[rustfmt::skip]
+const PLACES: [(ConfigKind, &str, &str); 18] = [
+    (ConfigKind::ServiceDefaults, "", "BalanceInboundConnections Destination EnvoyExtensions Expose ExternalSNI \
+        LocalConnectTimeoutMs LocalRequestTimeoutMs MaxInboundConnections MaxRequestHeadersKB MeshGateway Meta Mode \
+        MutualTLSMode Protocol RateLimits TransparentProxy UpstreamConfig"),
+    (ConfigKind::ServiceDefaults, "UpstreamConfig", "Defaults Overrides"),
+    (ConfigKind::ServiceDefaults, "Defaults", UPSTREAM),
+    (ConfigKind::ServiceDefaults, "Overrides", UPSTREAM),
+    (ConfigKind::ProxyDefaults, "", "AccessLogs Config EnvoyExtensions Expose FailoverPolicy MeshGateway Meta Mode \
+        MutualTLSMode PrioritizeByLocality TransparentProxy"),
+    (ConfigKind::ServiceRouter, "", "Meta Routes"),
+    (ConfigKind::ServiceRouter, "Routes", "Destination Match"),
+    (ConfigKind::ServiceRouter, "Match", "HTTP"),
+    (ConfigKind::ServiceRouter, "HTTP", "CaseInsensitive Header Methods PathExact PathPrefix PathRegex QueryParam"),
+    (ConfigKind::ServiceRouter, "Destination", "IdleTimeout NumRetries PrefixRewrite RequestHeaders RequestTimeout \
+        ResponseHeaders RetryOn RetryOnConnectFailure RetryOnStatusCodes Service ServiceSubset"),
+    (ConfigKind::ServiceSplitter, "", "Meta Splits"),
+    (ConfigKind::ServiceSplitter, "Splits", "RequestHeaders ResponseHeaders Service ServiceSubset Weight"),
+    (ConfigKind::ServiceResolver, "", "ConnectTimeout DefaultSubset Failover LoadBalancer Meta PrioritizeByLocality \
+        Redirect RequestTimeout Subsets"),
+    (ConfigKind::ServiceResolver, "Subsets", "Filter OnlyPassing"),
+    (ConfigKind::ServiceResolver, "Failover", "Datacenters Policy SamenessGroup Service ServiceSubset Targets"),
+    (ConfigKind::ServiceResolver, "LoadBalancer", "HashPolicies LeastRequestConfig Policy RingHashConfig"),
+    (ConfigKind::ServiceIntentions, "", "JWT Meta Sources"),
+    (ConfigKind::ServiceIntentions, "Sources", "Action Description LegacyCreateTime LegacyID LegacyMeta \
+        LegacyUpdateTime Name Peer Permissions Precedence SamenessGroup Type"),
+];
+
+const UPSTREAM: &str = "BalanceOutboundConnections ConnectTimeoutMs EnvoyClusterJSON EnvoyListenerJSON Limits \
+    MeshGateway Name PassiveHealthCheck Peer Protocol";
 
 /// Fields by their names in lower case.
 static BY_NAME: LazyLock<HashMap<String, (&str, Form)>> = LazyLock::new(|| {
@@ -210,18 +245,22 @@ fn block_fields(parent: &str, block: &Object) -> Map<String, Value> {
     fields
 }
 
-/// Finds a field with an unknown name in a normalized object. Empty fields don't count, because newer clients
-/// send them unasked.
-pub(super) fn unknown(fields: &Map<String, Value>) -> Option<&str> {
-    fn below(value: &Value) -> Option<&str> {
-        unknown(value.as_object()?)
-    }
+/// Finds a field that is unknown in its place, in the normalized object `parent` of an entry. Empty fields don't
+/// count, because newer clients send them unasked.
+pub(super) fn unknown<'a>(kind: ConfigKind, parent: &str, fields: &'a Map<String, Value>) -> Option<&'a str> {
+    let place = PLACES.iter().find(|place| (place.0, place.1) == (kind, parent));
+    let is_misplaced = |name: &str| {
+        place.is_some_and(|place| !place.2.split(' ').chain(["Namespace", "Partition"]).any(|it| it == name))
+    };
     let mut set = fields.iter().filter(|(_, value)| !says_nothing(value));
-    set.find_map(|(name, value)| match (field("", name), value) {
-        (None, _) => Some(name.as_str()),
-        (Some((_, Form::TextMap | Form::Opaque)), _) => None,
-        (Some((_, Form::Keyed)), Value::Object(entries)) => entries.values().find_map(below),
-        (_, Value::Array(elements)) => elements.iter().find_map(below),
-        _ => below(value),
+    set.find_map(|(name, value)| {
+        let below = |value: &'a Value| unknown(kind, name, value.as_object()?);
+        match (field("", name).filter(|_| !is_misplaced(name)), value) {
+            (None, _) => Some(name.as_str()),
+            (Some((_, Form::TextMap | Form::Opaque)), _) => None,
+            (Some((_, Form::Keyed)), Value::Object(entries)) => entries.values().find_map(below),
+            (_, Value::Array(elements)) => elements.iter().find_map(below),
+            _ => below(value),
+        }
     })
 }

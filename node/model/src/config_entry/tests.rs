@@ -25,7 +25,7 @@ fn names_get_consuls_spelling_and_the_authors_keys_stay() {
         "ConnectTimeout": "1s", "Meta": {"only_passing": "a"}, "Subsets": {"interval": {"OnlyPassing": false}}
     });
     assert_eq!(stored("service-resolver", written), expected);
-    assert_eq!(stored("mesh", json!({"a_B": [{"enabled": 1}]})), json!({"a_B": [{"Enabled": true}]}));
+    assert_eq!(stored("mesh", json!({"a_B": [{"enabled": 0}]})), json!({"a_B": [{"Enabled": false}]}));
 }
 
 /// The results for routers, splitters, resolvers and `Expose` are those of Consul 1.7.3.
@@ -154,7 +154,7 @@ fn repeated_blocks_are_a_list_or_one_object() {
 #[test]
 fn fields_without_effect_are_named() {
     let listeners =
-        json!([{"Port": 1, "TLS": {"SDS": {"ClusterName": "a"}}, "Services": [{"Name": "a", "JTW": 1}]}]);
+        json!([{"Port": 1, "TLS": {"SDS": {"ClusterName": "a"}}, "Services": [{"Name": "a", "Weight": 1}]}]);
     for (kind, written, expected) in [
         // Go's client sends such fields unasked.
         (
@@ -165,16 +165,11 @@ fn fields_without_effect_are_named() {
         ("service-defaults", json!({"Protocol": "http", "Namespace": "team"}), "Namespace"),
         ("proxy-defaults", json!({"Config": {"protocol": "http", "Protocol": "grpc"}}), "Config.Protocol"),
         ("service-intentions", json!({"Sources": [{"Name": "a", "Action": "deny", "LegacyID": "b"}]}), ""),
-        (
-            "service-intentions",
-            json!({"Sources": [{"Name": "a", "Action": "deny", "HTTP": {"PathExact": "/"}}]}),
-            "Sources[0].HTTP",
-        ),
         ("terminating-gateway", json!({"Services": [{"Name": "a"}], "Meta": {"a": "b"}}), "Services"),
         (
             "ingress-gateway",
             json!({"Listeners": listeners}),
-            "Listeners[0].TLS.SDS, Listeners[0].Services[0].JTW",
+            "Listeners[0].TLS.SDS, Listeners[0].Services[0].Weight",
         ),
     ] {
         assert_eq!(ignored_fields(&entry(kind, written).unwrap()).to_string(), expected);

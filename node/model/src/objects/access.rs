@@ -4,7 +4,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 use spine_core::WallTime;
 
 use super::{Object, is_uuid};
-use crate::{Ignored, Unread, duration::GoDuration, moment};
+use crate::{Ignored, NoEffect, Unread, duration::GoDuration, moment};
 
 /// Named set of access rules.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -92,6 +92,9 @@ pub struct Token {
     #[serde(serialize_with = "moment::optional::serialize", deserialize_with = "unread")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub create_time: Option<WallTime>,
+    /// Name that Consul gives the token of a login.
+    #[serde(skip_serializing)]
+    pub name: NoEffect,
 }
 
 /// Policies and identities of a role or a token.

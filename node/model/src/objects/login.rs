@@ -5,7 +5,7 @@ use serde_json::Value;
 use spine_core::access::BindingKind;
 
 use super::{Object, Variables, read_strictly};
-use crate::{Error, duration::GoDuration};
+use crate::{Error, Unread, duration::GoDuration};
 
 /// Issuer whose credentials can log in. Its configuration is stored as it was sent.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -31,6 +31,9 @@ pub struct AuthMethod<Config: Default = Value> {
     /// Fields of [`MethodConfig`]. Missing in Consul's lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<Config>,
+    /// Template for the names of tokens, which each of Consul's responses has. Tokens have no names here.
+    #[serde(skip_serializing)]
+    pub token_name_format: Unread,
 }
 
 /// Declares the fields of a configuration, each with Consul's name.
@@ -127,10 +130,20 @@ impl Object for AuthMethod {
 
     /// Also checks the names in the configuration, and spells them as Consul does.
     fn read_strictly(json: &str) -> Result<Self, Error> {
-        let AuthMethod { name, kind, display_name, description, max_token_ttl, token_locality, config } =
-            read_strictly::<AuthMethod<MethodConfig>>(json)?;
+        let AuthMethod {
+            name, kind, display_name, description, max_token_ttl, token_locality, config, ..
+        } = read_strictly::<AuthMethod<MethodConfig>>(json)?;
         let config = config.map(|config| serde_json::json!(config));
-        Ok(Self { name, kind, display_name, description, max_token_ttl, token_locality, config })
+        Ok(Self {
+            name,
+            kind,
+            display_name,
+            description,
+            max_token_ttl,
+            token_locality,
+            config,
+            ..Self::default()
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use serde::de::{
 };
 use serde_json::Value;
 
-use super::Reader;
+use super::{Reader, Strictness};
 use crate::{
     Error, ErrorKind, FieldPath, Ignored, Segment,
     names::is_same,
@@ -18,7 +18,8 @@ use crate::{
 /// Fields that the cluster assigns. They are accepted everywhere, so that a response can be written back.
 const ASSIGNED: [&str; 3] = ["CreateIndex", "ModifyIndex", "Hash"];
 /// Fields of Consul Enterprise. They are accepted everywhere with the only value that they can have.
-const TENANCY: [&str; 4] = ["Namespace", "Partition", "DestinationNamespace", "DestinationPartition"];
+const TENANCY: [&str; 5] =
+    ["Namespace", "Partition", "SourcePartition", "DestinationNamespace", "DestinationPartition"];
 
 /// One pass over a value.
 pub(super) struct Reading<'a> {
@@ -32,7 +33,7 @@ pub(super) struct Reading<'a> {
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) ignored: Ignored,
-    /// Unknown fields. `None` if the first one ends a strict pass.
+    /// Unknown fields. `None` if the first one that is an error ends the pass.
     pub(super) unknown: Option<Vec<Error>>,
     /// Values of the innermost field with the error that has ended the pass.
     pub(super) wrong: Vec<*const Node>,
@@ -42,7 +43,7 @@ impl Reading<'_> {
     pub(super) fn read<T: DeserializeOwned>(&self, node: &Node) -> Result<T, Error> {
         let line = if let Node::Object(object) = node { object.line } else { 0 };
         let entries = &[Entry { name: "", key: "", line, node }];
-        let source = Source { reading: self, parent: None, index: None, entries };
+        let source = Source { reading: self, parent: None, index: None, entries, takes_any_field: false };
         T::deserialize(source).map_err(|error| source.locate(error))
     }
 }
@@ -73,6 +74,8 @@ struct Source<'a> {
     index: Option<usize>,
     /// Never empty. A file has several if it repeats a key.
     entries: &'a [Entry<'a>],
+    /// True if it is read by [`with_any_fields`](super::with_any_fields).
+    takes_any_field: bool,
 }
 
 impl<'a> Source<'a> {
@@ -81,7 +84,7 @@ impl<'a> Source<'a> {
     }
 
     fn child<'b>(&'b self, index: Option<usize>, entries: &'b [Entry<'b>]) -> Source<'b> {
-        Source { reading: self.reading, parent: Some(self), index, entries }
+        Source { reading: self.reading, parent: Some(self), index, entries, takes_any_field: false }
     }
 
     /// True if a list of objects stands for one, and one for a list.
@@ -142,10 +145,15 @@ impl<'a> Source<'a> {
     /// Deals with a member for which the structure has no field.
     fn leave_out(&self, member: &Member, known: &'static [&'static str]) -> Result<(), Error> {
         let is_among = |names: &[&str]| names.iter().any(|name| is_same(name, &member.key));
-        let is_strict = self.reading.reader.is_strict;
-        if is_among(&ASSIGNED) || (!is_strict && member.value.says_nothing()) {
+        let reader = self.reading.reader;
+        if is_among(&ASSIGNED) || (!reader.is_strict() && member.value.says_nothing()) {
             return Ok(());
         }
+        let is_refused = match reader.strictness {
+            Strictness::Lenient => false,
+            Strictness::Request => !self.takes_any_field,
+            Strictness::Strict => true,
+        };
         let kind = match &member.value {
             value if !is_among(&TENANCY) => ErrorKind::Unknown { known, is_block: value.objects().is_some() },
             Node::Scalar(name) if name.is_null() || name == "" || name == "default" => return Ok(()),
@@ -154,7 +162,7 @@ impl<'a> Source<'a> {
         let error = || self.child(None, &[Entry::new("", member)]).locate(Error::new(kind));
         match &mut *self.reading.findings.borrow_mut() {
             Findings { unknown: Some(unknown), .. } => unknown.push(error()),
-            Findings { .. } if is_strict => return Err(error()),
+            Findings { .. } if is_refused => return Err(error()),
             Findings { ignored, .. } => ignored.add_with(error),
         }
         Ok(())
@@ -284,7 +292,7 @@ impl<'de> Deserializer<'de> for Source<'_> {
         known: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let Reader { is_strict, has_blocks, .. } = self.reading.reader;
+        let (is_strict, has_blocks) = (self.reading.reader.is_strict(), self.reading.reader.has_blocks);
         let members = match self.members(&visitor) {
             Err(_) if !is_strict && self.last().node.says_nothing() => Vec::new(),
             members => members?,
@@ -327,7 +335,7 @@ impl<'de> Deserializer<'de> for Source<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let is_blank = |node: &Node| !matches!(node, Node::Object(_)) && node.says_nothing();
-        if name == "UnlessEmpty" && !self.reading.reader.is_strict && is_blank(self.last().node) {
+        if name == "UnlessEmpty" && !self.reading.reader.is_strict() && is_blank(self.last().node) {
             return visitor.visit_newtype_struct(().into_deserializer());
         }
         let elements = match name {
@@ -340,7 +348,7 @@ impl<'de> Deserializer<'de> for Source<'_> {
         };
         match elements {
             Some(elements) => visitor.visit_newtype_struct(de::value::SeqAccessDeserializer::new(elements)),
-            None => visitor.visit_newtype_struct(self),
+            None => visitor.visit_newtype_struct(Source { takes_any_field: name == "AnyFields", ..self }),
         }
     }
 

@@ -46,7 +46,7 @@ fn declared_names_match_in_any_spelling_and_the_authors_keys_stay() {
         "service_id": "a", "PORT": 1, "Tags": null, "meta": {"My_Key": "b"}, "config": {"a_B": [null]},
         "named": {"Lan_4": {"WEIGHT": 2}}, "Any": {"weight": 3}
     });
-    for reader in [Reader::LENIENT, Reader::STRICT, Reader::FILE] {
+    for reader in [Reader::LENIENT, Reader::REQUEST, Reader::STRICT, Reader::FILE] {
         let (outer, ignored) = read(reader, &body).unwrap();
         assert_eq!((&*outer.service_id, outer.port, &*outer.meta["My_Key"], &*ignored), ("a", 1, "b", ""));
         assert_eq!((outer.named["Lan_4"].weight, outer.any[0].weight), (2, 3));
@@ -67,6 +67,8 @@ fn unknown_fields_are_reported_or_refused() {
     ] {
         assert_eq!(read(Reader::STRICT, &body).unwrap_err(), error);
     }
+    let error = read(Reader::REQUEST, &json!({"List": [{}, {"wieght": 1}]})).unwrap_err();
+    assert_eq!(error, r#"unknown field "List[1].wieght" (did you mean Weight?)"#);
 }
 
 #[test]
@@ -74,7 +76,7 @@ fn fields_that_clients_send_unasked_are_not_reported() {
     let body = json!({
         "A": "", "B": {"C": [0, false]}, "ModifyIndex": 7, "ContentHash": "1f", "Partition": "default", "First": []
     });
-    assert_eq!(read(Reader::LENIENT, &body), Ok((Outer::default(), String::new())));
+    assert_eq!(read(Reader::REQUEST, &body), Ok((Outer::default(), String::new())));
 }
 
 #[test]

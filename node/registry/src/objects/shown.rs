@@ -103,6 +103,7 @@ pub fn auth_method(row: &GovernanceRow<stored::AuthMethod>) -> Stored<AuthMethod
         max_token_ttl: method.token_ttl.into(),
         token_locality: if method.is_global { "global" } else { "" }.to_owned(),
         config: serde_json::from_str(&method.config).ok(),
+        ..AuthMethod::default()
     };
     at(row, method, None)
 }

@@ -253,6 +253,11 @@ fn replay(loaded: &Loaded, log: &dyn LogStore) -> Result<(State, Option<WallTime
 }
 
 impl InspectedServer {
+    /// State with which a recovery from this server would begin.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
     /// Returns the description of the survivor.
     pub fn survivor(&self) -> &Survivor {
         &self.survivor

@@ -3,14 +3,14 @@
 use serde::{Deserialize, de::DeserializeOwned};
 use spine_model::{
     Error, ErrorKind, Ignored, Reader,
-    names::{distance, is_same, snake_case},
+    names::{is_same, snake_case},
     syntax::{Member, Node, Object},
 };
 
 pub(super) const NO_BLOCK: &str = "must be a block or a list of blocks";
 
-/// Key of the credential, which is no field of a registration.
-const TOKEN: &[&str] = &["token"];
+/// Key of the credential. Only that of the block itself has an effect, not that of its sidecar or its checks.
+const TOKEN: &str = "token";
 
 /// Block with what could be read of it.
 pub(super) struct Block<T> {
@@ -33,21 +33,13 @@ struct Credential {
 impl<T: DeserializeOwned + Default> Block<T> {
     /// Reads a block, and adds an error for each key that is left out.
     pub(super) fn read(object: Object, errors: &mut Vec<String>) -> Self {
-        let is_token = |key: &str| is_same(TOKEN[0], key);
+        let is_token = |key: &str| is_same(TOKEN, key);
         let (credential, mut unknown) = part::<Credential>(&object, is_token);
-        let ((_, mut ignored), found) = part::<T>(&object, |key| !is_token(key));
+        let ((_, ignored), found) = part::<T>(&object, |key| !is_token(key));
         let mut wrong = Vec::new();
-        for mut error in found {
-            match &mut error.kind {
-                // Consul lets a sidecar and its checks have tokens of their own.
-                ErrorKind::Unknown { .. } if is_token(error.path.name()) => ignored.add(&error.path.shown()),
-                ErrorKind::Unknown { known, .. } => {
-                    if distance(TOKEN[0], error.path.name()) == 1 {
-                        *known = TOKEN;
-                    }
-                    unknown.push(error);
-                }
-                ErrorKind::Tenancy => unknown.push(error),
+        for error in found {
+            match error.kind {
+                ErrorKind::Unknown { .. } | ErrorKind::Tenancy => unknown.push(error),
                 _ => wrong.push(error),
             }
         }

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use spine_consul::offer::{CheckOffer, InvalidOffer, ServiceOffer};
 use spine_core::{CheckId, InstanceId, Ttl};
-use spine_model::{Ignored, catalog::CheckBody};
+use spine_model::{Ignored, Reader, catalog::CheckBody};
 
 use super::{ClientSettings, Defined, Script};
 use crate::unquoted::response_without_values;
@@ -126,11 +127,16 @@ pub(super) fn wrong_file_notes(file: &Path) -> String {
 }
 
 pub(super) fn decode_service(body: &Value) -> Result<(ServiceOffer, Vec<CheckOffer>), String> {
-    ServiceOffer::decode(body.to_string().as_bytes()).map_err(|error| reason(&error))
+    ServiceOffer::new(read_leniently(body)?, &mut Ignored::default()).map_err(|error| reason(&error))
 }
 
 pub(super) fn decode_check(body: &Value) -> Result<CheckOffer, String> {
-    CheckOffer::decode(body.to_string().as_bytes()).map_err(|error| reason(&error))
+    CheckOffer::new(&read_leniently(body)?, &mut Ignored::default()).map_err(|error| reason(&error))
+}
+
+fn read_leniently<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
+    let read = Reader::LENIENT.read(&body.clone().into());
+    read.map(|(body, _)| body).map_err(|error| reason(&error.into()))
 }
 
 pub(super) fn reason(error: &InvalidOffer) -> String {

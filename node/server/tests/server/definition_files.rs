@@ -189,7 +189,7 @@ fn keys_without_effect_are_named_with_their_lines() {
     } }"#;
     let read = Host::with(&[("a.hcl", text)]).read().unwrap();
     let warnings: Vec<_> = read.warnings.iter().map(|it| it.split_once("a.hcl: ").unwrap().1).collect();
-    let expected = [(2, "datacenter"), (3, "connect.sidecar_service.token"), (7, "token"), (6, "method")];
+    let expected = [(3, "connect.sidecar_service.token"), (2, "datacenter"), (7, "token"), (6, "method")];
     assert_eq!(warnings, expected.map(|(line, key)| format!("line {line}: `{key}` has no effect here")));
 }
 

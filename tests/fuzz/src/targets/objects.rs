@@ -21,7 +21,7 @@ pub(crate) fn run(input: &[u8]) -> bool {
     // A stream drops further byte-order marks, too.
     assert!(text.contains('\u{feff}') || streamed == text.as_bytes());
 
-    let _ = ServiceBody::read(text.as_bytes());
+    let _ = Reader::REQUEST.read_json::<ServiceBody>(text.as_bytes());
     let Ok(node) = syntax::parse_any(&text) else { return false };
     let ignored = &mut Ignored::default();
     read::<Token>(&node, drop);
@@ -37,7 +37,7 @@ pub(crate) fn run(input: &[u8]) -> bool {
 /// Passes on what each reader makes of a value. The list of all errors misses no refusal. It may have more:
 /// it also names the fields that a lenient reader ignores.
 fn read<T: DeserializeOwned>(node: &Node, mut convert: impl FnMut(T)) {
-    for reader in [Reader::LENIENT, Reader::STRICT, Reader::FILE, Reader::FILE.weak()] {
+    for reader in [Reader::LENIENT, Reader::REQUEST, Reader::STRICT, Reader::FILE, Reader::FILE.weak()] {
         let (value, errors) = reader.read_all::<T>(node);
         assert!(reader.read::<T>(node).is_ok() || !errors.is_empty());
         assert!(errors.iter().all(|error| !error.in_file().is_empty()));

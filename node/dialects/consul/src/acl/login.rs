@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use spine_model::NoEffect;
 use spine_registry::{
     access::IdentityError,
     login::{
@@ -46,7 +47,7 @@ impl LoginBody {
 /// Exchanges the credential of another system for a token.
 pub(crate) async fn login(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
-    let (body, ignored) = decode::<LoginBody>(&call, "Login")?;
+    let (body, _) = decode::<LoginBody>(&call, "Login")?;
     if body.auth_method.is_empty() || body.bearer_token.is_empty() {
         return Err(Failure::bad_request("AuthMethod and BearerToken are required"));
     }
@@ -57,7 +58,7 @@ pub(crate) async fn login(call: Call) -> HandlerResult {
     };
     let cx = call.context(Consistency::Linearizable);
     let token = log_in(call.registry(), &cx, &order).await?;
-    Ok(call.json(&shown::token(&token.view, &token.secret)).with_ignored(&ignored))
+    Ok(call.json(&shown::token(&token.view, &token.secret)))
 }
 
 /// Body of both steps of a login with a browser. The token is described by the person's name, so `Meta` has no effect.
@@ -70,6 +71,7 @@ struct BrowserBody {
     client_nonce: String,
     state: String,
     code: String,
+    _meta: NoEffect,
 }
 
 /// Begins a login with a browser.

@@ -58,13 +58,8 @@ fn only_found(call: &Call, row: Option<impl Serialize>, missing: &Failure) -> Re
 
 /// Decodes the body of a request. `what` is Consul's name of its type.
 fn decode<T: DeserializeOwned>(call: &Call, what: &str) -> Result<(T, Ignored), Failure> {
-    let (body, ignored) = Reader::LENIENT.read_json(&call.body).map_err(|error| undecodable(what, &error))?;
-    call.ignored.get_or_init(|| ignored.clone());
-    Ok((body, ignored))
-}
-
-fn undecodable(what: &str, error: &spine_model::Error) -> Failure {
-    Failure::bad_request(format!("{what} decoding failed: {error}"))
+    let read = Reader::REQUEST.read_json(&call.body);
+    read.map_err(|error| Failure::bad_request(format!("{what} decoding failed: {error}")))
 }
 
 /// Id of the row that a request sets: the one in the path. The body may repeat it.

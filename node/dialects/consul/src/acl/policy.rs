@@ -3,7 +3,7 @@
 use spine_model::objects::{Definition, Policy};
 use spine_registry::objects::{GovernanceKind, builtin, check_missing_id, shown};
 
-use super::{check_enabled, decode, only_found, read_tables, remove, stored_or_new_id, undecodable};
+use super::{check_enabled, decode, only_found, read_tables, remove, stored_or_new_id};
 use crate::{
     call::{Call, HandlerResult},
     error::Failure,
@@ -44,10 +44,6 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
         return Err(Failure::bad_request("Cannot specify the ID when creating a new policy"));
     }
     let (id, existence) = stored_or_new_id(&call, &policy.id, "Policy ID in URL and payload do not match")?;
-    if policy.rules.as_ref().is_none_or(String::is_empty) {
-        // An unknown field with content may be the rules.
-        ignored.check_none_unknown().map_err(|error| undecodable("Policy", &error))?;
-    }
     super::write(&call, Definition::Policy(Policy { id, ..policy }), existence, ignored).await
 }
 

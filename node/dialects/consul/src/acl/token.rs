@@ -7,10 +7,7 @@ use spine_core::{
     GovernanceStatus, GovernanceTables, Index, TokenBySecret, TokenWithLinks,
     access::{self, ANONYMOUS},
 };
-use spine_model::{
-    Ignored,
-    objects::{Definition, NO_SECRET, Token, is_uuid},
-};
+use spine_model::objects::{Definition, NO_SECRET, Token, is_uuid};
 use spine_registry::{
     access::hash_secret,
     objects::{Existence, GovernanceKind, builtin, check_missing_id, shown},
@@ -36,11 +33,7 @@ struct BootstrapBody {
 /// Creates the first management token.
 pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
-    let (body, ignored) = if call.body.is_empty() {
-        (BootstrapBody::default(), Ignored::default())
-    } else {
-        decode(&call, "Request")?
-    };
+    let body = if call.body.is_empty() { BootstrapBody::default() } else { decode(&call, "Request")?.0 };
     let reset = call.settings().host.bootstrap_reset().map(Index);
     let secret = call.objects().bootstrap(&body.bootstrap_secret, reset).await?;
     if reset.is_some() {
@@ -49,9 +42,7 @@ pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
     // This server has applied the change.
     let view = call.query_local(&TokenBySecret(hash_secret(&secret))).await?;
     let view = view.ok_or_else(|| Failure::Acl("the row was removed right after the change".into()))?;
-    Ok(call
-        .json(&BootstrapWire { secret: &secret, token: shown::token(&view, &secret) })
-        .with_ignored(&ignored))
+    Ok(call.json(&BootstrapWire { secret: &secret, token: shown::token(&view, &secret) }))
 }
 
 /// Lists the tokens, with one parameter those of an auth method, or that are linked to a policy, a role or a

@@ -20,7 +20,7 @@ use crate::{
 
 /// Registers a check of the node or of one of its services.
 pub(crate) async fn register(call: Call) -> HandlerResult {
-    let (body, mut ignored) = Reader::LENIENT.read_json::<CheckBody>(&call.body)?;
+    let (body, mut ignored) = Reader::REQUEST.read_json::<CheckBody>(&call.body)?;
     let mut check = body.convert(&mut ignored)?;
     let mut register = Register {
         node: call.node()?,

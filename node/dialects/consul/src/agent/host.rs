@@ -61,7 +61,7 @@ fn agents_node(call: &Call) -> Result<NodeName, Failure> {
 /// Registers a host, and begins or renews its lease.
 pub(crate) async fn register(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
-    let body: HostRegistration = body::decode(&call)?;
+    let body: HostRegistration = body::decode_leniently(&call)?;
     let lease = body.lease.ttl();
     let lease =
         lease.ok_or_else(|| Failure::bad_request("Missing Lease: the time to live of the host's lease"))?;
@@ -226,7 +226,7 @@ fn lease_report(node: &NodeName, problems: &[String]) -> Result<CheckUpdate, Fai
 pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     let body: LeaseRenewal =
-        if call.body.is_empty() { LeaseRenewal::default() } else { body::decode(&call)? };
+        if call.body.is_empty() { LeaseRenewal::default() } else { body::decode_leniently(&call)? };
     let mut update = lease_report(&node, &body.problems)?;
     if body.stopping {
         update.output = AGENT_STOPPED.into();
@@ -306,7 +306,7 @@ pub(crate) async fn checks(call: Call) -> HandlerResult {
 /// Stores the result of a probe that a host agent has run.
 pub(crate) async fn report(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
-    let body: ProbeReport = body::decode(&call)?;
+    let body: ProbeReport = body::decode_leniently(&call)?;
     let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
     let update = CheckUpdate {
         node: node.clone(),

@@ -7,7 +7,7 @@ use spine_core::{
     Answer, Command, Deregister, Endpoint, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey,
     Interest, NodeServices, Outcome, Service, ServiceName, Status, Target,
 };
-use spine_model::catalog::ServiceBody;
+use spine_model::{Reader, catalog::ServiceBody};
 use spine_registry::{
     internal::registration::{Agent, Registered},
     reach::outages,
@@ -29,7 +29,7 @@ use crate::{
 
 /// Registers a service with its checks and its sidecar, or renews an existing registration.
 pub(crate) async fn register(call: Call) -> HandlerResult {
-    let (body, mut ignored) = ServiceBody::read(&call.body)?;
+    let (body, mut ignored) = Reader::REQUEST.read_json::<ServiceBody>(&call.body)?;
     let (mut service, mut sidecar) = body.for_agent(&mut ignored)?;
     let host = call.host()?;
     if host.is_some() {

@@ -85,7 +85,7 @@ struct TargetWire<'a> {
 pub(super) async fn get(call: Call) -> HandlerResult {
     let service = call.name_or(Failure::MissingServiceName)?;
     let body: OptionsBody =
-        if call.body.is_empty() { OptionsBody::default() } else { crate::body::decode(&call)? };
+        if call.body.is_empty() { OptionsBody::default() } else { crate::body::decode_leniently(&call)? };
     let protocol = Some(&body.protocol).filter(|protocol| !protocol.is_empty());
     let options = ChainOptions {
         service: service.into(),

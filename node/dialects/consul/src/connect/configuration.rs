@@ -8,7 +8,7 @@ use spine_core::{
     limits::LEAF_TTL_DEFAULT,
     mesh::{CaUpdate, CaView},
 };
-use spine_model::{Reader, names::is_same};
+use spine_model::{NoEffect, Reader, names::is_same};
 use spine_registry::{duration::GoDuration, mesh::ca, registry::Consistency};
 
 use crate::{
@@ -29,6 +29,8 @@ const ROOT_TTL: &str = "RootCertTTL";
 struct ConfigurationBody {
     provider: String,
     config: Map<String, Value>,
+    _state: NoEffect,
+    _force_without_cross_signing: NoEffect,
 }
 
 /// Settings that can't be changed.
@@ -65,7 +67,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
 
 /// Replaces the settings.
 pub(super) async fn put(call: Call) -> HandlerResult {
-    let (ConfigurationBody { provider, config }, ignored) = Reader::LENIENT.read_json(&call.body)?;
+    let (ConfigurationBody { provider, config, .. }, ignored) = Reader::REQUEST.read_json(&call.body)?;
     match &*provider {
         PROVIDER => {}
         "" => return Err(Failure::bad_request(format!("Provider must be {PROVIDER:?}"))),

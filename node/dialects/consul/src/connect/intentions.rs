@@ -6,7 +6,7 @@ pub(super) mod by_id;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use percent_encoding::percent_decode_str;
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use spine_core::{
     Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, IntentionsFor,
@@ -14,7 +14,7 @@ use spine_core::{
     mesh::{ANY_SERVICE, spiffe_id},
     stored::{ConfigChange, ConfigKey},
 };
-use spine_model::config_entry;
+use spine_model::{NoEffect, Unread, config_entry};
 use spine_registry::{read::Read, registry::Consistency};
 
 use crate::{
@@ -50,38 +50,38 @@ struct IntentionWire<'a> {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 struct IntentionBody {
     action: String,
     description: Option<String>,
     permissions: Value,
-    sourcepeer: Value,
+    source_peer: Value,
+    source_sameness_group: Value,
+    _meta: NoEffect,
+    _default_addr: NoEffect,
+    _default_port: NoEffect,
     // Clients send these unasked.
     #[serde(rename = "ID")]
-    _id: IgnoredAny,
+    _id: Unread,
     #[serde(rename = "SourceNS")]
-    _source_ns: IgnoredAny,
-    #[serde(rename = "SourceName")]
-    _source_name: IgnoredAny,
-    #[serde(rename = "SourceType")]
-    _source_type: IgnoredAny,
+    _source_ns: Unread,
+    _source_name: Unread,
+    _source_type: Unread,
     #[serde(rename = "DestinationNS")]
-    _destination_ns: IgnoredAny,
-    #[serde(rename = "DestinationName")]
-    _destination_name: IgnoredAny,
-    #[serde(rename = "Precedence")]
-    _precedence: IgnoredAny,
-    #[serde(rename = "CreatedAt")]
-    _created_at: IgnoredAny,
-    #[serde(rename = "UpdatedAt")]
-    _updated_at: IgnoredAny,
+    _destination_ns: Unread,
+    _destination_name: Unread,
+    _precedence: Unread,
+    _created_at: Unread,
+    _updated_at: Unread,
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 struct AuthorizeBody {
     target: String,
-    clientcerturi: String,
+    #[serde(rename = "ClientCertURI")]
+    uri: String,
+    _client_cert_serial: Unread,
 }
 
 /// Intentions of config entries, by precedence.
@@ -168,7 +168,7 @@ pub(super) async fn check(call: Call) -> HandlerResult {
 /// Says whether the holder of a certificate may call a service. It is for services without a proxy, and needs
 /// no leader.
 pub(super) async fn authorize(call: Call) -> HandlerResult {
-    let AuthorizeBody { target, clientcerturi: uri } = body::decode(&call)?;
+    let AuthorizeBody { target, uri, .. } = body::decode(&call)?;
     if target.is_empty() {
         return Err(Failure::bad_request("Target service must be specified"));
     }
@@ -201,10 +201,10 @@ pub(super) async fn get(call: Call) -> HandlerResult {
 
 /// Creates or replaces the intention between a source and a destination.
 pub(super) async fn put(call: Call) -> HandlerResult {
-    let body: IntentionBody = body::decode_intention(&call)?;
+    let body: IntentionBody = body::decode(&call)?;
     let source = json!({
         "Name": service(&call, "source")?, "Action": body.action, "Description": body.description,
-        "Permissions": body.permissions, "Peer": body.sourcepeer,
+        "Permissions": body.permissions, "Peer": body.source_peer, "SamenessGroup": body.source_sameness_group,
     });
     replace_source(&call, Some(&source)).await
 }

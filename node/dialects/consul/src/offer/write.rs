@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{Method, Uri};
 use percent_encoding::percent_decode_str;
 use spine_core::{CheckId, InstanceId, Status};
-use spine_model::{Ignored, Reader, catalog::ServiceBody};
+use spine_model::{Ignored, Reader};
 
 use super::{CheckOffer, InvalidOffer, ServiceOffer};
 use crate::{agent::maintenance, body::CheckUpdateBody, error::Failure, params::Params, routes::check_realm};
@@ -93,7 +93,7 @@ impl HostWrite {
         Ok(Some(match parts[..] {
             ["service", "register"] => {
                 let service;
-                (service, *ignored) = ServiceBody::read(body)?;
+                (service, *ignored) = Reader::REQUEST.read_json(body)?;
                 let (service, checks) = ServiceOffer::validated(service, ignored)?;
                 let replaces_checks = params.switch("replace-existing-checks")?.unwrap_or(false);
                 Self::Service { service: service.into(), checks, replaces_checks }
@@ -103,7 +103,7 @@ impl HostWrite {
             ["maintenance"] => Self::maintenance(None, params)?,
             ["check", "register"] => {
                 let check;
-                (check, *ignored) = Reader::LENIENT.read_json(body)?;
+                (check, *ignored) = Reader::REQUEST.read_json(body)?;
                 Self::Check(CheckOffer::validated(&check, ignored)?.into())
             }
             ["check", "deregister", _] => Self::RemoveCheck(CheckId::parse(&name)?),
@@ -111,8 +111,7 @@ impl HostWrite {
             ["check", "warn", _] => Self::report(&name, Status::Warning, note)?,
             ["check", "fail", _] => Self::report(&name, Status::Critical, note)?,
             ["check", "update", _] => {
-                let (body, unknown) = Reader::LENIENT.read_json::<CheckUpdateBody>(body)?;
-                *ignored = unknown;
+                let (body, _) = Reader::REQUEST.read_json::<CheckUpdateBody>(body)?;
                 let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
                 Self::report(&name, status, &body.output)?
             }

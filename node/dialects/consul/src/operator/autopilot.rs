@@ -30,16 +30,16 @@ struct AutopilotWire {
 
 /// Settings as Consul's clients send them. A missing one gets its default.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 struct AutopilotBody {
-    cleanupdeadservers: bool,
-    lastcontactthreshold: Option<GoDuration>,
-    maxtrailinglogs: Option<u64>,
-    minquorum: u32,
-    serverstabilizationtime: GoDuration,
-    redundancyzonetag: String,
-    disableupgrademigration: bool,
-    upgradeversiontag: String,
+    cleanup_dead_servers: bool,
+    last_contact_threshold: Option<GoDuration>,
+    max_trailing_logs: Option<u64>,
+    min_quorum: u32,
+    server_stabilization_time: GoDuration,
+    redundancy_zone_tag: String,
+    disable_upgrade_migration: bool,
+    upgrade_version_tag: String,
 }
 
 /// Reads the settings.
@@ -74,29 +74,29 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
 impl AutopilotBody {
     fn settings(self) -> Result<Autopilot, Failure> {
         let enterprise = [
-            ("RedundancyZoneTag", !self.redundancyzonetag.is_empty()),
-            ("DisableUpgradeMigration", self.disableupgrademigration),
-            ("UpgradeVersionTag", !self.upgradeversiontag.is_empty()),
+            ("RedundancyZoneTag", !self.redundancy_zone_tag.is_empty()),
+            ("DisableUpgradeMigration", self.disable_upgrade_migration),
+            ("UpgradeVersionTag", !self.upgrade_version_tag.is_empty()),
         ];
         if let Some((name, _)) = enterprise.iter().find(|(_, is_set)| *is_set) {
             return Err(Failure::bad_request(format!(
                 "{name} belongs to Consul Enterprise and is not supported"
             )));
         }
-        if self.minquorum > 0 && !self.cleanupdeadservers {
+        if self.min_quorum > 0 && !self.cleanup_dead_servers {
             return Err(Failure::bad_request(
                 "MinQuorum only limits CleanupDeadServers, which is off: set both, or neither",
             ));
         }
         let defaults = Autopilot::default();
         Ok(Autopilot {
-            replaces_lost: self.cleanupdeadservers,
-            voters_min: self.minquorum,
+            replaces_lost: self.cleanup_dead_servers,
+            voters_min: self.min_quorum,
             silence_max: self
-                .lastcontactthreshold
+                .last_contact_threshold
                 .map_or(defaults.silence_max, |silence| silence.ttl().unwrap_or(Ttl(0))),
-            entries_behind_max: self.maxtrailinglogs.unwrap_or(defaults.entries_behind_max),
-            stable_before_vote: self.serverstabilizationtime.ttl().unwrap_or(Ttl(0)),
+            entries_behind_max: self.max_trailing_logs.unwrap_or(defaults.entries_behind_max),
+            stable_before_vote: self.server_stabilization_time.ttl().unwrap_or(Ttl(0)),
         })
     }
 }

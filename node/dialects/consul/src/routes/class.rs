@@ -15,8 +15,6 @@ pub struct RouteClass {
     pub at_agent: AtAgent,
     pub(crate) filtering: Filtering,
     pub(crate) other_datacenter: OtherDatacenter,
-    /// True if a field that is ignored may have been meant as a protection.
-    pub(crate) is_protective: bool,
 }
 
 impl RouteClass {
@@ -78,7 +76,6 @@ pub(crate) const READ: RouteClass = RouteClass {
     at_agent: AtAgent::Passed,
     filtering: Filtering::None,
     other_datacenter: OtherDatacenter::Refused,
-    is_protective: false,
 };
 pub(crate) const TABLE_READ: RouteClass = RouteClass { size: ResponseSize::Table, ..READ };
 pub(crate) const KEPT_READ: RouteClass = RouteClass { at_agent: AtAgent::Kept, ..READ };
@@ -102,7 +99,6 @@ pub(crate) const MACHINE_READ: RouteClass = RouteClass { at_agent: AtAgent::NotS
 pub(crate) const WRITE: RouteClass = RouteClass { effect: Effect::CatalogWrite, ..READ };
 pub(crate) const KEY_WRITE: RouteClass = RouteClass { effect: Effect::KeyWrite, ..READ };
 pub(crate) const TRANSACTION: RouteClass = RouteClass { effect: Effect::Transaction, ..READ };
-pub(crate) const ACCESS_WRITE: RouteClass = RouteClass { is_protective: true, ..WRITE };
 pub(crate) const MACHINE_WRITE: RouteClass = RouteClass { at_agent: AtAgent::NotSupported, ..WRITE };
 
 /// Report of a check, or a registration, which services repeat as their heartbeat.

@@ -6,36 +6,38 @@ use spine_core::{
     InstanceKey, NodeDefinition, NodeName, Rejection,
 };
 use spine_model::{
-    Ignored, Unread,
+    Ignored, NoEffect, Unread,
     catalog::{CatalogCheckBody, ServiceBody, text_map},
+    with_any_fields,
 };
 
 use crate::{error::Failure, session};
 
 /// Operation on a node.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 pub(super) struct NodeBody {
     verb: String,
     node: NodeFields,
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 struct NodeFields {
+    #[serde(rename = "ID")]
     id: String,
     node: String,
     address: String,
-    taggedaddresses: std::collections::BTreeMap<String, String>,
+    tagged_addresses: std::collections::BTreeMap<String, String>,
     meta: std::collections::BTreeMap<String, String>,
-    modifyindex: u64,
-    #[serde(rename = "Datacenter")]
+    modify_index: u64,
     _datacenter: Unread,
+    _locality: NoEffect,
 }
 
 /// Operation on a service of a node.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 pub(super) struct ServiceOpBody {
     verb: String,
     node: String,
@@ -44,7 +46,7 @@ pub(super) struct ServiceOpBody {
 
 /// Operation on a check.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 pub(super) struct CheckOpBody {
     verb: String,
     check: CatalogCheckBody,
@@ -52,15 +54,17 @@ pub(super) struct CheckOpBody {
 
 /// Operation on a session.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 pub(super) struct TxnSession {
     verb: String,
+    #[serde(deserialize_with = "with_any_fields")]
     session: SessionFields,
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 struct SessionFields {
+    #[serde(rename = "ID")]
     id: String,
 }
 
@@ -102,12 +106,12 @@ impl NodeBody {
         let node = NodeName::parse(&fields.node)?;
         let asked = RequestedRow { row: format!("node {:?}", fields.node), verb };
         let key = CatalogKey::Node(node.clone());
-        let index = fields.modifyindex;
+        let index = fields.modify_index;
         let op = verb.op(key, index, || {
             let definition = NodeDefinition {
                 id: fields.id.into(),
                 address: fields.address.into(),
-                tagged_addresses: text_map(&fields.taggedaddresses),
+                tagged_addresses: text_map(&fields.tagged_addresses),
                 meta: text_map(&fields.meta),
             };
             Ok(CatalogRow::Node(node, definition))

@@ -9,7 +9,7 @@ use spine_core::{
     Compare, Delete, Guard, Index, Key, KeyRange, KvRow, LeaseId, Locking, OpDone, Operand, Put, ReadKeys,
     Relation, Repeat, TxnOp, Unmet,
 };
-use spine_model::{Ignored, Unread};
+use spine_model::Unread;
 
 use crate::{session, wire::session_text};
 
@@ -74,11 +74,7 @@ impl KvBody {
     ///
     /// # Errors
     /// The outer error means that the whole body is invalid; the inner one, that this operation is.
-    pub(super) fn compile(self, ignored: &Ignored) -> Result<Result<(RequestedKey, TxnOp), String>, String> {
-        // A misspelt `Value` would empty the key.
-        if self.value.is_empty() && matches!(self.verb.as_str(), "set" | "cas" | "lock" | "unlock") {
-            ignored.check_none_unknown().map_err(|error| error.to_string())?;
-        }
+    pub(super) fn compile(self) -> Result<Result<(RequestedKey, TxnOp), String>, String> {
         // Some tools insert line breaks into the encoded text.
         let encoded = self.value.replace(['\r', '\n'], "");
         let value = STANDARD.decode(encoded).map_err(|error| error.to_string())?;

@@ -106,7 +106,7 @@ fn decode_token(token: v1::AccessToken) -> Decoded<Token> {
         auth_method: token.auth_method,
         expiration_time: token.expires_ms.map(WallTime),
         expiration_ttl: GoDuration::from(Ttl(token.ttl_ms.unwrap_or_default())),
-        create_time: None,
+        ..Token::default()
     })
 }
 

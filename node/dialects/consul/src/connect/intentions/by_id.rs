@@ -5,10 +5,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use spine_core::{ConfigEntriesOfKind, ConfigEntry, StoredRow};
+use spine_model::{NoEffect, Unread};
 use spine_registry::{read::Read, registry::Consistency};
 
 use super::{IntentionWire, KIND, change_sources, intentions, is_named};
@@ -81,43 +82,47 @@ pub(super) fn succeeding(mut source: Value, before: Option<&Value>) -> Value {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 struct IntentionBody {
+    #[serde(rename = "ID")]
     id: String,
-    sourcename: String,
-    destinationname: String,
+    source_name: String,
+    destination_name: String,
     action: String,
     description: String,
     meta: BTreeMap<String, String>,
     permissions: Value,
+    #[serde(rename = "JWT")]
     jwt: Value,
-    sourcetype: String,
-    sourcepeer: String,
-    sourcesamenessgroup: String,
-    sourcens: String,
-    sourcepartition: String,
-    destinationns: String,
-    destinationpartition: String,
+    source_type: String,
+    source_peer: String,
+    source_sameness_group: String,
+    #[serde(rename = "SourceNS")]
+    source_ns: String,
+    source_partition: String,
+    #[serde(rename = "DestinationNS")]
+    destination_ns: String,
+    destination_partition: String,
+    _default_addr: NoEffect,
+    _default_port: NoEffect,
     // Clients send these unasked.
-    #[serde(rename = "Precedence")]
-    _precedence: IgnoredAny,
-    #[serde(rename = "CreatedAt")]
-    _created_at: IgnoredAny,
-    #[serde(rename = "UpdatedAt")]
-    _updated_at: IgnoredAny,
+    _precedence: Unread,
+    _created_at: Unread,
+    _updated_at: Unread,
 }
 
 impl IntentionBody {
     fn decode(call: &Call) -> Result<Self, Failure> {
-        let body: Self = body::decode_intention(call)?;
-        let realms = [&body.sourcens, &body.sourcepartition, &body.destinationns, &body.destinationpartition];
-        let problem = if body.sourcename.is_empty() || body.destinationname.is_empty() {
+        let body: Self = body::decode(call)?;
+        let realms =
+            [&body.source_ns, &body.source_partition, &body.destination_ns, &body.destination_partition];
+        let problem = if body.source_name.is_empty() || body.destination_name.is_empty() {
             "SourceName and DestinationName must be set"
         } else if !body::says_nothing(&body.permissions) || !body::says_nothing(&body.jwt) {
             "Permissions and JWT must not be set on intentions by ID; use /v1/connect/intentions/exact"
         } else if !matches!(&*body.action, "allow" | "deny") {
             "Action must be set to 'allow' or 'deny'"
-        } else if !matches!(&*body.sourcetype, "" | "consul") {
+        } else if !matches!(&*body.source_type, "" | "consul") {
             "SourceType must be set to 'consul'"
         } else if realms.iter().any(|name| !matches!(name.as_str(), "" | "default" | "*")) {
             "Namespaces and partitions are a Consul Enterprise feature"
@@ -131,18 +136,18 @@ impl IntentionBody {
     fn source(&self, call: &Call) -> Value {
         let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         json!({
-            "Name": self.sourcename, "Action": self.action, "Description": given(&self.description),
-            "Peer": given(&self.sourcepeer), "SamenessGroup": given(&self.sourcesamenessgroup),
+            "Name": self.source_name, "Action": self.action, "Description": given(&self.description),
+            "Peer": given(&self.source_peer), "SamenessGroup": given(&self.source_sameness_group),
             "LegacyMeta": self.meta, "LegacyUpdateTime": moment::rfc3339(call.settings().host.wall()),
         })
     }
 
     /// Refuses the intention if one of these sources has its name.
     fn check_unique(&self, others: &[Value]) -> Result<(), Failure> {
-        let Some(other) = others.iter().find(|other| is_named(other, &self.sourcename)) else {
+        let Some(other) = others.iter().find(|other| is_named(other, &self.source_name)) else {
             return Ok(());
         };
-        let Self { sourcename: source, destinationname: destination, .. } = self;
+        let Self { source_name: source, destination_name: destination, .. } = self;
         let id = id_of(destination, other);
         Err(Failure::Config(format!("duplicate intention found: {source} => {destination} (ID: {id})")))
     }
@@ -163,7 +168,7 @@ pub(in crate::connect) async fn create(call: Call) -> HandlerResult {
         sources.push(source.clone());
         Ok(())
     };
-    change_sources(&call, &body.destinationname, add).await?;
+    change_sources(&call, &body.destination_name, add).await?;
     Ok(call.json(&json!({"ID": id})))
 }
 
@@ -184,14 +189,14 @@ pub(in crate::connect) async fn update(call: Call) -> HandlerResult {
     let id = id_in_path(&call)?;
     let body = IntentionBody::decode(&call)?;
     let destination = destination_of(&call, &id).await?;
-    if !destination.eq_ignore_ascii_case(&body.destinationname) {
+    if !destination.eq_ignore_ascii_case(&body.destination_name) {
         let text =
             "Cannot modify the DestinationName of an intention once it exists; delete it and create another";
         return Err(Failure::bad_request(text));
     }
     let replace = |sources: &mut Vec<Value>| {
         let before = take(sources, &destination, &id)?;
-        if stored_id(&before).is_none() && !is_named(&before, &body.sourcename) {
+        if stored_id(&before).is_none() && !is_named(&before, &body.source_name) {
             let text = "Cannot modify the SourceName of an intention that wasn't created by ID; delete it and create another";
             return Err(Failure::bad_request(text));
         }
