@@ -4,12 +4,17 @@
 //! An archive has the directory of a single server, with rows in a checkpoint and rows in the log after it. It
 //! also has `answers.json`: the responses of that release to reads of those rows. `UPDATE_GOLDENFILES=1` builds a
 //! release that has no archive, and writes it. An archive is never written again.
+//!
+//! [`clusters`] has the same for whole clusters.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+mod clusters;
 
 use std::{
     collections::BTreeMap,
     fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -24,6 +29,7 @@ use spine_tests::{
     server::{PATIENT_STOP, ROOT, Server, key_options},
     spine_process,
 };
+use tempfile::TempDir;
 
 /// Responses of Consul's API, by their path.
 type Answers = BTreeMap<String, Value>;
@@ -32,30 +38,26 @@ type Answers = BTreeMap<String, Value>;
 fn the_archived_data_of_each_release_opens_whole() {
     for release in release::all() {
         println!("opening the data of {}", release.version);
-        let place = tempfile::tempdir().unwrap();
-        let mut tar = Command::new("tar");
-        must(tar.args(["--no-same-owner", "-xzf"]).arg(archive(&release)).current_dir(&place));
-        let answers: Answers =
-            serde_json::from_slice(&fs::read(place.path().join("answers.json")).unwrap()).unwrap();
+        let (place, answers) = unpack(&archive(&release.version, |file| write_archive(&release, file)));
         let mut server = Server::new(place.path(), "n1");
         // Without the file of the management token, which must come from the data.
         let [_, seal_key] = key_options(place.path());
         let options = [&seal_key, PATIENT_STOP];
 
         server.serve(&options);
-        must_answer(&server, &answers);
-        assert_eq!(server.put("stranger", "x"), !has(&server, Feature::Governance), "the mode is kept");
+        must_answer(server.http, &answers);
+        assert_eq!(server.put("stranger", "x"), !has(server.http, Feature::Governance), "the mode is kept");
 
         // The rows also outlast the newest feature level, and a checkpoint of this release.
         must_run(spine_process::binary(), &server, &["upgrade", "finalize"]);
         stop_with_checkpoint(&mut server);
         server.serve(&options);
         assert_eq!(server.metric("spine_rules"), Some(RULES_KNOWN.into()));
-        must_answer(&server, &answers);
+        must_answer(server.http, &answers);
     }
 }
 
-fn must_answer(server: &Server, answers: &Answers) {
+fn must_answer(server: SocketAddr, answers: &Answers) {
     assert!(!answers.is_empty());
     for (path, then) in answers {
         let now = send(server, Method::GET, path, &Value::Null);
@@ -79,14 +81,32 @@ fn includes(now: &Value, then: &Value) -> bool {
     }
 }
 
-fn archive(release: &Release) -> PathBuf {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("upgrade/data/{}.tar.gz", release.version));
+/// Path of the archive with this name. `write` creates a missing one.
+fn archive(name: &str, write: impl FnOnce(&Path)) -> PathBuf {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("upgrade/data/{name}.tar.gz"));
     if !file.exists() {
         let may_write = std::env::var_os("UPDATE_GOLDENFILES").is_some();
         assert!(may_write, "{} is missing; UPDATE_GOLDENFILES=1 writes it", file.display());
-        write_archive(release, &file);
+        write(&file);
     }
     file
+}
+
+fn unpack(archive: &Path) -> (TempDir, Answers) {
+    let place = tempfile::tempdir().unwrap();
+    must(Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(&place));
+    let answers = serde_json::from_slice(&fs::read(place.path().join("answers.json")).unwrap()).unwrap();
+    (place, answers)
+}
+
+/// Writes an archive with the answers, and with these files and directories of `place`.
+fn pack(place: &Path, names: &[&str], answers: &Answers, archive: &Path) {
+    fs::write(place.join("answers.json"), serde_json::to_vec_pretty(answers).unwrap()).unwrap();
+    // Segments of the log are mostly zeros, which tar leaves out only if they are holes.
+    let dig_holes = [".", "-type", "f", "-size", "+1M", "-exec", "fallocate", "--dig-holes", "{}", ";"];
+    must(Command::new("find").args(dig_holes).current_dir(place));
+    let mut tar = Command::new("tar");
+    must(tar.args(["--sparse", "-czf"]).arg(archive).args(names).arg("answers.json").current_dir(place));
 }
 
 fn write_archive(release: &Release, file: &Path) {
@@ -100,30 +120,21 @@ fn write_archive(release: &Release, file: &Path) {
     if is_governed {
         must_run(&binary, &server, &["governance", "mode", "writes"]);
     }
-    let mut paths = write_rows(&server, "checkpointed");
+    let mut paths = write_rows(server.http, "checkpointed");
     stop_with_checkpoint(&mut server);
     server.serve(options);
-    paths.extend(write_rows(&server, "logged"));
-    let read = |path: String| (path.clone(), send(&server, Method::GET, &path, &Value::Null));
-    let answers: Answers = paths.into_iter().map(read).collect();
+    paths.extend(write_rows(server.http, "logged"));
+    let answers = read_answers(server.http, paths);
     server.kill();
+    pack(place.path(), &["n1"], &answers, file);
+}
 
-    fs::write(place.path().join("answers.json"), serde_json::to_vec_pretty(&answers).unwrap()).unwrap();
-    // Segments of the log are mostly zeros, which tar leaves out only if they are holes.
-    let dig_holes = ["n1", "-type", "f", "-size", "+1M", "-exec", "fallocate", "--dig-holes", "{}", ";"];
-    must(Command::new("find").args(dig_holes).current_dir(&place));
-    fs::create_dir_all(file.parent().unwrap()).unwrap();
-    must(
-        Command::new("tar")
-            .args(["--sparse", "-czf"])
-            .arg(file)
-            .args(["n1", "answers.json"])
-            .current_dir(&place),
-    );
+fn read_answers(server: SocketAddr, paths: Vec<String>) -> Answers {
+    paths.into_iter().map(|path| (path.clone(), send(server, Method::GET, &path, &Value::Null))).collect()
 }
 
 /// Writes rows of this name, of the kinds that the server knows. Returns the paths that read them.
-fn write_rows(server: &Server, name: &str) -> Vec<String> {
+fn write_rows(server: SocketAddr, name: &str) -> Vec<String> {
     let put = |path: &str, body: Value| send(server, Method::PUT, path, &body);
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     for (flags, key) in ["plain", "größe", "changed", "changed", "deleted"].into_iter().enumerate() {
@@ -169,12 +180,16 @@ fn write_rows(server: &Server, name: &str) -> Vec<String> {
     paths
 }
 
-/// Stops a server in order after more than a mebibyte of writes, so that it writes a checkpoint.
 fn stop_with_checkpoint(server: &mut Server) {
+    fill_log(server.http);
+    server.stop();
+}
+
+/// Writes more than a mebibyte, so that a server writes a checkpoint when it stops in order.
+fn fill_log(server: SocketAddr) {
     for letter in ["a", "b", "c", "d"] {
         send(server, Method::PUT, "kv/filler", &letter.repeat(300 << 10).into());
     }
-    server.stop();
 }
 
 fn must_run(binary: &Path, server: &Server, arguments: &[&str]) {
@@ -183,13 +198,13 @@ fn must_run(binary: &Path, server: &Server, arguments: &[&str]) {
     must(&mut command);
 }
 
-fn has(server: &Server, feature: Feature) -> bool {
-    server.metric("spine_rules").is_some_and(|level| level >= feature.level().into())
+fn has(server: SocketAddr, feature: Feature) -> bool {
+    http::metric(server, "spine_rules").is_some_and(|level| level >= feature.level().into())
 }
 
 /// JSON of a successful response of Consul's API to the management token, or null if it has no body.
-fn send(server: &Server, method: Method, path: &str, body: &Value) -> Value {
-    let (status, text) = http::consul(server.http, method, path, ROOT, body);
+fn send(server: SocketAddr, method: Method, path: &str, body: &Value) -> Value {
+    let (status, text) = http::consul(server, method, path, ROOT, body);
     assert_eq!(status, 200, "{path}: {text}");
     serde_json::from_str(&text).unwrap_or_default()
 }

@@ -10,6 +10,7 @@
 mod commands;
 mod permitted;
 mod rows;
+pub(crate) mod seeded;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,8 +111,17 @@ struct Play {
 
 impl Play {
     fn begin(mode: &str, other_rights: &[Vec<&str>]) -> Self {
+        let mut state = State::new();
+        for line in &Self::first_lines(RULES_KNOWN, mode, other_rights) {
+            apply(&mut state, Ttl(0), parse(line)).result.expect(line);
+        }
+        Self::of(state)
+    }
+
+    /// Commands that create the servers and the tokens.
+    fn first_lines(level: u32, mode: &str, other_rights: &[Vec<&str>]) -> Vec<String> {
         let mut lines = vec![
-            format!("rules_raise {RULES_KNOWN}"),
+            format!("rules_raise {level}"),
             "member_up s1 id=1".into(),
             "member_up s2 id=2".into(),
             "register n1 node-address=10.0.0.9".into(),
@@ -124,24 +134,24 @@ impl Play {
             lines.push(format!("governance policy p{token} {}", rules.join(" ")));
             lines.push(format!("governance token t{token} policies=p{token}"));
         }
-        let mut state = State::new();
-        for line in &lines {
-            apply(&mut state, Ttl(0), parse(line)).result.expect(line);
-        }
-        let principal = |token| {
-            let row = state.governance().tokens().get(&format!("t{token}").into());
-            let principal = state.governance().token_principal(&row.expect("it is stored").content, "dc1");
-            principal.expect("it has few rules")
-        };
-        Self {
-            principals: (0..OWN_RIGHTS.len()).map(principal).collect(),
-            state,
-            lease_creators: BTreeMap::new(),
-            sessions: Vec::new(),
-        }
+        lines
     }
 
-    fn run(&mut self, step: &Step) {
+    /// Play from this state on. At a feature level without tokens, all clients are anonymous.
+    fn of(state: State) -> Self {
+        let governance = state.governance();
+        let principal = |token| {
+            let principal = match governance.tokens().get(&format!("t{token}").into()) {
+                Some(row) => governance.token_principal(&row.content, "dc1"),
+                None => governance.anonymous("dc1"),
+            };
+            principal.expect("it has few rules")
+        };
+        let principals = (0..OWN_RIGHTS.len()).map(principal).collect();
+        Self { principals, state, lease_creators: BTreeMap::new(), sessions: Vec::new() }
+    }
+
+    fn request(&self, step: &Step) -> Request {
         let mut request = parse(&step.line);
         if let Some(id) = &mut request.id {
             // In a step, a session is named by its position.
@@ -149,6 +159,11 @@ impl Play {
             let known = self.sessions.iter().rev().nth(position);
             id.session = known.map_or(id.session, |(session, _)| *session);
         }
+        request
+    }
+
+    fn run(&mut self, step: &Step) {
+        let request = self.request(step);
         match step.author {
             Author::Cluster { after } => {
                 let applied = apply(&mut self.state, after, request);

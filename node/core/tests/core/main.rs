@@ -18,6 +18,7 @@ mod lost_locks;
 mod model;
 mod public_discovery;
 mod regex_bounds;
+mod replay;
 mod restore;
 mod restore_steps;
 mod revocation;

@@ -66,6 +66,8 @@ pub(crate) struct Script {
     proposed: Vec<Request>,
     /// State at the last `save`.
     saved: State,
+    /// Entries that were applied.
+    pub(crate) entries: Vec<Entry>,
 }
 
 impl Runner for Script {
@@ -185,6 +187,7 @@ impl Script {
         let entry = codec::decode_entry(&codec::encode_entry(&entry, self.state.rules()))
             .expect("an entry comes back");
         let batch = self.state.apply(&entry);
+        self.entries.push(entry);
         // Scripts that reach a bound of the catalog would take minutes.
         if self.state.catalog().instances().nth(200).is_none() {
             lists::compare(&self.state);
@@ -433,13 +436,7 @@ fn bytes(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
 
 /// Decodes an entry that is given in hexadecimal.
 fn decode(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
-    let text = pos(args)?;
-    let digits: Vec<_> =
-        text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>().ok_or("hexadecimal")?;
-    let bytes: Vec<_> = digits
-        .chunks(2)
-        .map(|pair| u8::try_from(pair.iter().fold(0, |sum, digit| sum * 16 + digit)))
-        .collect::<Result<_, _>>()?;
+    let bytes = from_hex(pos(args)?).ok_or("hexadecimal")?;
     Ok(match codec::decode_entry(&bytes) {
         Ok(entry) => format!("{} requests at {}", entry.requests.len(), entry.time.0),
         Err(error) => error.to_string(),
@@ -453,7 +450,11 @@ pub(crate) fn requests_of(line: &str) -> Result<Vec<Request>, Box<dyn Error>> {
     Ok(parsed.requests)
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut hex, byte| {
         write!(hex, "{byte:02x}").expect("a string takes all");
         hex
