@@ -106,6 +106,7 @@ const CORRECTIONS: &[(Feature, &str)] = &[
         Feature::RemoteChecksAvoidLoopback,
         "no name or redirect leads a check from another machine to a server's loopback interface",
     ),
+    (Feature::FutureFloorsEnd, "new credentials work although a leader's clock was once far ahead"),
 ];
 
 /// Corrections that begin when the feature level rises from one number to another.

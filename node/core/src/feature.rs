@@ -206,6 +206,8 @@ pub enum Feature {
     PublicDiscovery,
     /// A check that was registered from another machine doesn't reach a server's loopback interface.
     RemoteChecksAvoidLoopback,
+    /// New credentials are accepted although a wrong clock has dropped those that expire later.
+    FutureFloorsEnd,
 }
 
 impl Feature {
@@ -307,7 +309,7 @@ impl Feature {
             | Self::AgentsReportMisses
             | Self::AllPeopleAreCreators => 10,
             // Release 0.8.0.
-            Self::PublicDiscovery | Self::RemoteChecksAvoidLoopback => 11,
+            Self::PublicDiscovery | Self::RemoteChecksAvoidLoopback | Self::FutureFloorsEnd => 11,
         }
     }
 }

@@ -102,6 +102,9 @@ impl State {
         {
             w.emit(Change::Governance(row));
         }
+        if begun.contains(&Feature::FutureFloorsEnd.level()) {
+            self.replace_future_floor(w.wall);
+        }
         self.feature_level = level;
         if begun.contains(&Feature::OnlySilenceIsHeld.level()) {
             self.forget_observed_failures(w);

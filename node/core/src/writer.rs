@@ -10,7 +10,7 @@ use crate::{
 pub(crate) struct Writer {
     pub(crate) index: Index,
     pub(crate) time: Time,
-    /// Wall time, only for display. No rule reads it.
+    /// Wall time, for display and for the times of credentials. No deadline depends on it.
     pub(crate) wall: WallTime,
     pub(crate) events: Vec<Event>,
     /// True if a deletion of many keys may leave the archiving of its rows to later entries.

@@ -6,6 +6,7 @@
 
 #[cfg(test)]
 mod applied;
+mod forgetting;
 mod governance;
 mod history;
 mod liveness;
@@ -17,17 +18,18 @@ use std::{collections::BTreeMap, time::Duration};
 use spine_core::{Command, GovernanceChange, Index, MemberName, MemberStatus, State, Time, Ttl, WallTime};
 use spine_registry::memory::MemoryLimit;
 
+use self::{
+    forgetting::Forgetting,
+    history::Compaction,
+    liveness::FailureDetector,
+    rules::{LevelRaiser, newer_level_waits},
+};
 pub use self::{
     governance::{ConfiguredGovernance, ManagementToken},
     history::{HISTORY_BYTES_MIN, HistoryCeiling, HistoryKept, REVISIONS_MIN},
     liveness::LastContacts,
     quota::Quota,
     rules::{RulesHold, Servers},
-};
-use self::{
-    history::Compaction,
-    liveness::FailureDetector,
-    rules::{LevelRaiser, newer_level_waits},
 };
 use crate::{
     condition::{ReleaseRun, root_key::RootKeyRequest},
@@ -109,7 +111,7 @@ pub struct View<'a> {
     pub state: &'a State,
     /// Cluster time.
     pub time: Time,
-    /// Wall clock.
+    /// Wall time on which most members agree.
     pub wall: WallTime,
     /// Monotonic clock.
     pub now: Duration,
@@ -164,6 +166,7 @@ pub struct Duties {
     /// Quota that this node is configured with.
     quota: Quota,
     governance: ConfiguredGovernance,
+    forgetting: Forgetting,
 }
 
 impl Duties {
@@ -181,6 +184,7 @@ impl Duties {
             level_raiser: LevelRaiser::new(policy.rules_hold, policy.founded_with),
             quota: policy.quota,
             governance: policy.governance,
+            forgetting: Forgetting::default(),
         }
     }
 
@@ -262,7 +266,7 @@ impl Duties {
         if let Some(authority) = governance::replaced_root(view.state, view.root_key) {
             return Some(authority);
         }
-        if let Some(command) = governance::forget_expired(view.state, view.wall) {
+        if let Some(command) = self.forgetting.due(view.state, view.wall, view.now) {
             return Some(command);
         }
         if let Some(quota) = self.quota_change(view) {

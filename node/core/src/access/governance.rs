@@ -5,6 +5,7 @@
 
 mod auth;
 mod authorities;
+mod expiry;
 mod identities;
 mod import;
 mod logins;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::expiry::FormerFloor;
 pub use self::people::Creator;
 use super::{
     AccessSettings, AuthMethod, Authority, BindingRule, Policy, Revocation, Role, SecretHash, Token, User,
@@ -82,6 +84,7 @@ pub struct Governance {
     /// Tokens and revocations by the time of their expiry. Derived from both.
     expiring: Tree<(WallTime, Expiring), ()>,
     pub(super) forgotten_before: WallTime,
+    pub(super) former_floor: FormerFloor,
     pub(crate) auth_methods: GovernanceTable<AuthMethod>,
     pub(crate) binding_rules: GovernanceTable<BindingRule>,
     /// Accessor ids of the tokens of logins by their auth methods: name and index of the creation. Derived
@@ -115,6 +118,8 @@ tagged_fields! {
         auth_changes: u64 => AuthChanges,
         /// Auth revision before which all logins of users are void.
         logins_from: u64 => LoginsFrom,
+        /// Floor that a wrong clock had set.
+        former_floor: FormerFloor => FormerFloor,
     }
 }
 
@@ -159,15 +164,6 @@ impl Governance {
         self.bootstrapped
     }
 
-    /// Earliest time at which a token or a revocation expires. It can then be forgotten. Tokens of a removed
-    /// auth method can be forgotten at any time.
-    pub fn next_expiry(&self) -> Option<WallTime> {
-        if !self.removed_methods.is_empty() {
-            return Some(WallTime(0));
-        }
-        self.expiring.first().map(|((expires, _), ())| *expires)
-    }
-
     pub(crate) fn scalars(&self) -> GovernanceScalars {
         GovernanceScalars {
             settings: self.settings.clone(),
@@ -178,6 +174,7 @@ impl Governance {
             removed_methods: self.removed_methods.clone(),
             auth_changes: self.auth_changes,
             logins_from: self.logins_from,
+            former_floor: self.former_floor,
         }
     }
 
@@ -190,36 +187,7 @@ impl Governance {
         self.removed_methods = scalars.removed_methods;
         self.auth_changes = scalars.auth_changes;
         self.logins_from = scalars.logins_from;
-    }
-
-    /// Time up to which expired credentials are forgotten. A credential that expires at this time or earlier
-    /// is refused for ever, whatever a server's clock says, because its revocation may have been dropped.
-    pub fn forgotten_before(&self) -> WallTime {
-        self.forgotten_before
-    }
-
-    /// Forgets revocations and tokens that expire at `time` or earlier, and tokens of removed auth methods.
-    /// One call drops a bounded number of rows. Returns true if there are more, so that another call is
-    /// needed.
-    pub fn forget_expired(&mut self, index: Index, time: WallTime) -> bool {
-        self.forgotten_before = self.forgotten_before.max(time);
-        for _ in 0..limits::FORGOTTEN_MAX {
-            if self.drop_token_without_method(index) {
-                continue;
-            }
-            let Some(((_, row), ())) = self.first_forgotten() else {
-                return false;
-            };
-            match row.clone() {
-                Expiring::Token(accessor) => drop(self.drop_token(index, &accessor)),
-                Expiring::Revocation(id) => self.drop_revocation(&id),
-            }
-        }
-        !self.removed_methods.is_empty() || self.first_forgotten().is_some()
-    }
-
-    fn first_forgotten(&self) -> Option<(&(WallTime, Expiring), &())> {
-        self.expiring.first().filter(|((expires, _), ())| *expires <= self.forgotten_before)
+        self.former_floor = scalars.former_floor;
     }
 }
 

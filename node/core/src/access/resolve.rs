@@ -148,6 +148,7 @@ impl Governance {
             authority_changed: self.authorities.newest(..),
             newest_revocation: self.revocations.newest(..),
             revocations: self.revocations.len(),
+            floor: self.forgotten_before,
             accepted_from: self.settings().content.grants_accepted_from,
             revision: self.identities.has_authorities().then_some(self.revision),
         }
@@ -194,6 +195,9 @@ impl Governance {
             rules = rules.narrowed(allowed).map_err(|_| Reason::TooManyRules)?;
         }
         let mut expires = blocks.iter().filter_map(|block| block.expires).min();
+        if expires.is_some_and(|expires| self.former_floor.refuses(*issued, expires)) {
+            return Err(Reason::Expired);
+        }
         for operator in self.operators_of(&chain) {
             let token = self.token_of(operator).ok_or(Reason::AuthorityRevoked)?;
             let allowed = self.token_principal(token, &operator.datacenter)?.rules;
@@ -221,6 +225,7 @@ pub struct GrantRulesVersion {
     newest_revocation: Option<Index>,
     /// Number of revocations, which falls when expired ones are dropped.
     revocations: usize,
+    floor: WallTime,
     accepted_from: WallTime,
     /// Governance revision, if grants depend on the tokens of operators.
     revision: Option<Index>,

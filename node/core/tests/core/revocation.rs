@@ -346,3 +346,34 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_floor_in_the_future_ends_with_the_upgrade_except_for_earlier_grants() {
+    let apply = |state: &mut State, wall, command| {
+        let entry = Entry { time: Time(0), wall: WallTime(wall), requests: vec![Request::internal(command)] };
+        assert!(state.apply(&entry).applied[0].result.is_ok());
+    };
+    let change = |change| Command::Governance(Box::new(GovernanceUpdate::always(change)));
+    let accepts = |state: &State, issued, expires| {
+        let expires = Some(WallTime(expires));
+        let block = GrantBlock { id: vec![1].into(), rules: everything(), not_before: None, expires };
+        let (subject, authority) = ("deploy".into(), "root".into());
+        let claims = GrantClaims { subject, authority, issued: WallTime(issued), blocks: vec![block] };
+        let (governance, now) = (state.governance(), WallTime(60));
+        governance.grant(&claims).and_then(|it| governance.authorizer(Ttl(0)).check_time(&it, now)).is_ok()
+    };
+    let mut state = State::new();
+    apply(&mut state, 0, Command::RulesRaise(10));
+    apply(&mut state, 0, change(GovernanceChange::SetAuthority(Authority::root([7; 32]))));
+    apply(&mut state, 0, change(GovernanceChange::ForgetExpired(WallTime(400))));
+    assert!(!accepts(&state, 55, 100), "a wrong clock has done its harm");
+
+    let mut restored = state.clone().with_newest_rules();
+    restored.replace_future_floor(WallTime(50));
+    apply(&mut state, 50, Command::RulesRaise(11));
+    for state in [state, restored] {
+        assert!(accepts(&state, 55, 100));
+        assert!(!accepts(&state, 45, 100), "its revocation may have been dropped");
+        assert!(accepts(&state, 45, 401));
+    }
+}

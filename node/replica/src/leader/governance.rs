@@ -15,13 +15,6 @@ use uuid::Uuid;
 
 use crate::condition::root_key::RootKeyRequest;
 
-/// One minute in milliseconds.
-const MINUTE: u64 = 60_000;
-/// Time from the expiry of a token or a revocation until its row is dropped, in milliseconds: a day. A
-/// credential that expires before the rows that were dropped is refused for ever, so a clock that is a little
-/// wrong mustn't matter.
-const FORGOTTEN_AFTER: u64 = 24 * 60 * MINUTE;
-
 /// Governance as configured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConfiguredGovernance {
@@ -143,22 +136,13 @@ pub(super) fn replaced_root(state: &State, request: Option<RootKeyRequest>) -> O
     state.admits(&command).is_ok().then_some(command)
 }
 
-/// Command that forgets tokens and revocations a day after their expiry. The time is a whole minute, so that
-/// there is at most one such command a minute for a bounded number of rows.
-pub(super) fn forget_expired(state: &State, now: WallTime) -> Option<Command> {
-    let expired = state.governance().next_expiry()?;
-    let minutes = now.0.saturating_sub(FORGOTTEN_AFTER) / MINUTE;
-    let time = WallTime(minutes * MINUTE);
-    (expired <= time).then(|| update(GovernanceChange::ForgetExpired(time)))
-}
-
-fn update(change: GovernanceChange) -> Command {
+pub(super) fn update(change: GovernanceChange) -> Command {
     Command::Governance(Box::new(GovernanceUpdate::always(change)))
 }
 
 #[cfg(test)]
 mod tests {
-    use spine_core::{Command, GrantRevocation, RULES_KNOWN};
+    use spine_core::{Command, RULES_KNOWN};
 
     use super::*;
     use crate::leader::applied::apply;
@@ -252,20 +236,5 @@ mod tests {
         let third = replace(&state, 3, Index(0)).expect("a revoked root is replaced by another one");
         apply(&mut state, third);
         assert_eq!(&*root(&state).content.name, "root-2");
-    }
-
-    #[test]
-    fn a_revocation_is_forgotten_a_day_after_its_expiry() {
-        let mut state = in_mode(Mode::Writes, false);
-        assert_eq!(forget_expired(&state, WallTime(u64::MAX)), None);
-        let expires = WallTime(10 * MINUTE + 1);
-        let revocation = GrantRevocation { ids: vec!["id".into()], expires: Some(expires) };
-        apply(&mut state, update(GovernanceChange::RevokeGrants(revocation)));
-        let day_later = WallTime(10 * MINUTE + FORGOTTEN_AFTER);
-        assert_eq!(forget_expired(&state, day_later), None);
-        let command = forget_expired(&state, WallTime(day_later.0 + MINUTE)).expect("it is due");
-        apply(&mut state, command);
-        assert!(state.governance().revocations().is_empty());
-        assert_eq!(state.governance().forgotten_before(), WallTime(11 * MINUTE));
     }
 }

@@ -428,7 +428,7 @@ impl LeaderWriter {
         let view = View {
             state: &state,
             time: self.time.stamp(),
-            wall: self.clock.wall(),
+            wall: self.condition.agreed_wall(self.clock.wall()),
             now,
             renewal_batches: batcher.renewal_batches(),
             lags: self.lag.is_over()
