@@ -85,12 +85,16 @@ impl Scenario {
     /// Finds the mode by what a client without a credential may do.
     fn compare_mode(&self) -> Result<(), String> {
         let write = self.send(FIRST_HOST, None, "PUT", "/v1/kv/notes/anonymous", b"hello")?.status;
-        let read = self.send(FIRST_HOST, None, "GET", "/v1/kv/notes/missing?consistent", b"")?.status;
-        let mode = match (write, read) {
-            (200, 404) => "open",
-            (403, 404) => "writes",
-            (403, 403) => "all",
-            _ => return Err(format!("without a credential, a write gets {write} and a read {read}")),
+        let read = |folder| {
+            let path = format!("/v1/kv/{folder}/missing?consistent");
+            self.send(FIRST_HOST, None, "GET", &path, b"").map(|response| response.status)
+        };
+        let mode = match (write, read("notes")?, read("services")?) {
+            (200, 404, 404) => "open",
+            (403, 404, 404) => "writes",
+            (403, 403, 404) => super::settings::PUBLIC_DISCOVERY,
+            (403, 403, 403) => "all",
+            statuses => return Err(format!("without a credential, a write and two reads get {statuses:?}")),
         };
         same("the mode", &mode, &self.model.mode)
     }

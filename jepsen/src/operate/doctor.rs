@@ -117,7 +117,7 @@ impl Scenario {
         let line = |beginning| printed(&finding.remedy, beginning).map(str::to_owned);
         match finding.check.as_str() {
             "cluster CA" => line("spine rotate").map(Advice::Rotate),
-            "mode" => line("spine governance mode writes").map(Advice::CloseMode),
+            "mode" => line("spine governance mode all").map(Advice::CloseMode),
             "mass failure" => line("spine health release").map(Advice::Other),
             "hosts" if finding.remedy.contains("deregister the node") => {
                 let mut silent = finding.measured.rsplit(": ").next()?.split(", ");
@@ -134,7 +134,7 @@ impl Scenario {
             Advice::Move { server, line } => self.type_move(server, line).map(drop),
             Advice::Rotate(line) => self.rotate_by(line),
             Advice::CloseMode(line) => {
-                self.model.mode = "writes";
+                self.model.mode = super::settings::PUBLIC_DISCOVERY;
                 self.must(OPERATOR, line).map(drop)
             }
             Advice::Deregister(node) => self.deregister(node),

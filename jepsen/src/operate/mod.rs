@@ -157,7 +157,7 @@ pub fn run(plan: &OperatePlan, progress: impl Fn(&str)) -> io::Result<OperateRep
     }
     let mut scenario = Scenario {
         site,
-        model: Model { mode: "writes", ..Model::default() },
+        model: Model { mode: settings::PUBLIC_DISCOVERY, ..Model::default() },
         servers: Vec::new(),
         lost_servers: 0,
         backups: Vec::new(),

@@ -4,39 +4,25 @@ use std::{fmt::Write as _, fs};
 
 use rand::RngExt;
 
-use super::{FIRST_HOST, Failure, OPERATOR, PATIENCE, Rule, Scenario, site::SHARED, typing::Repetition};
+use super::{FIRST_HOST, Failure, OPERATOR, Rule, Scenario, site::SHARED, typing::Repetition};
 
 /// Prefix of the keys that files define. The application's own keys are beside it, and must survive pruning.
 const APPLIED: &str = "shop/config/";
+/// Mode of a new cluster.
+pub(super) const PUBLIC_DISCOVERY: &str = "all --keep-discovery";
 
 impl Scenario {
     pub(super) fn change_mode(&mut self) -> Result<(), Failure> {
-        let others: Vec<_> =
-            ["open", "writes", "all"].into_iter().filter(|it| *it != self.model.mode).collect();
+        let modes = ["open", "writes", PUBLIC_DISCOVERY, "all"];
+        let others: Vec<_> = modes.into_iter().filter(|it| *it != self.model.mode).collect();
         let mode = self.choose(&others);
-        let option = if self.rng.random() && mode == "all" { " --keep-discovery" } else { "" };
-        let line = format!("spine governance mode {mode}{option}");
-        if mode != "all" {
-            if self.take_wrong_machine() {
-                self.must_fail(Rule::Command, FIRST_HOST, &line)?;
-            }
-            self.lower_servers(&line, mode)?;
+        let line = format!("spine governance mode {mode}");
+        if self.take_wrong_machine() {
+            self.must_fail(Rule::Command, FIRST_HOST, &line)?;
         }
         let said = self.type_as_operator(&line, Repetition::Succeeds)?;
         self.model.mode = mode;
         self.model.is_dns_off = mode == "all" && said.contains("DNS");
-        Ok(())
-    }
-
-    /// Tries to lower the mode, and restarts the servers that a refusal names.
-    fn lower_servers(&mut self, line: &str, mode: &str) -> Result<(), Failure> {
-        let said = self.site.run(OPERATOR, line, PATIENCE)?.stderr;
-        for name in self.servers.clone() {
-            if said.contains(&format!("{name} (--governance")) {
-                self.site.start(&name, &format!("spine serve --governance {mode}"))?;
-                self.await_members(&name)?;
-            }
-        }
         Ok(())
     }
 
