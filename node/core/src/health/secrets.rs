@@ -1,6 +1,6 @@
 //! Secrets in the definition of a check: the headers and the body of an HTTP probe, and the password in its
-//! URL. Public discovery also hides its details: the query of the URL, the definition for an external monitor, and all
-//! that the monitored program has put into the output.
+//! URL. Public discovery also hides its details: the user and the query of the URL, the definition for an external
+//! monitor, and all that the monitored program has put into the output.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -11,6 +11,8 @@ use crate::{command::CheckKind, id::CheckId};
 pub const BEFORE_BODY: &str = " Output: ";
 /// Beginnings of the outputs that probes make.
 const PROBE_OUTPUTS: [&str; 5] = ["HTTP ", "TCP connect ", "gRPC check ", "Critical from ", NO_RESPONSE];
+/// Output in the place of one that isn't public.
+const HIDDEN: &str = "<hidden>";
 
 impl Check {
     /// True if the definition may hold a secret. That of an external monitor is a JSON object, which the core
@@ -32,22 +34,31 @@ impl Check {
     pub fn has_details(&self) -> bool {
         public_output(&self.definition.id, &self.output) != &*self.output
             || !self.details.monitor.is_empty()
-            || matches!(&self.definition.kind, CheckKind::Http(probe) if probe.url.contains('?'))
+            || matches!(&self.definition.kind, CheckKind::Http(probe) if probe.url.contains(['@', '?']))
     }
 
     /// Leaves out the details that public discovery doesn't show.
     pub fn remove_details(&mut self) {
         self.output = public_output(&self.definition.id, &self.output).into();
         self.details.monitor = "".into();
-        if let CheckKind::Http(probe) = &mut self.definition.kind
-            && let Some((path, _query)) = probe.url.split_once('?')
-        {
-            probe.url = format!("{path}?...").into();
+        if let CheckKind::Http(probe) = &mut self.definition.kind {
+            probe.url = public_url(&probe.url).into();
         }
     }
 }
 
-/// Part of a check's output that Spine itself has written. A probe's output ends before a query or a body.
+/// URL with `...` in the place of its query, and of all before an `@`. Many APIs take their key as the user's name.
+fn public_url(url: &str) -> String {
+    let url = without_password(url);
+    let (address, query) = url.split_once('?').map_or((&*url, ""), |(address, _)| (address, "?..."));
+    match address.rsplit_once('@') {
+        Some((_, host)) => format!("...@{host}{query}"),
+        None => format!("{address}{query}"),
+    }
+}
+
+/// Part of a check's output that Spine itself has written. A probe's output ends before a query or a body, and
+/// is hidden if it names a user.
 pub(crate) fn public_output<'a>(id: &CheckId, output: &'a str) -> &'a str {
     if output.is_empty() || id.is_maintenance() || ["serfHealth", HOST_CONTACT].contains(&id.as_str()) {
         output
@@ -55,9 +66,10 @@ pub(crate) fn public_output<'a>(id: &CheckId, output: &'a str) -> &'a str {
         TTL_EXPIRED
     } else if PROBE_OUTPUTS.iter().any(|start| output.starts_with(start)) {
         let ends = [output.find('?'), output.find(BEFORE_BODY)];
-        &output[..ends.into_iter().flatten().min().unwrap_or(output.len())]
+        let own = &output[..ends.into_iter().flatten().min().unwrap_or(output.len())];
+        if own.contains('@') { HIDDEN } else { own }
     } else {
-        "<hidden>"
+        HIDDEN
     }
 }
 
@@ -104,6 +116,7 @@ mod tests {
                 "Critical from a and from b.\na: HTTP GET h: 500 Output: x\nb: …",
                 "Critical from a and from b.\na: HTTP GET h: 500",
             ),
+            ("web", "HTTP GET http://key@h/up: 200 OK Output: fine", "<hidden>"),
             ("web", "TCP connect h:1: refused", "TCP connect h:1: refused"),
             ("web", "TTL expired (last output before timeout follows): note", "TTL expired"),
             ("web", "what a script has printed", "<hidden>"),
@@ -111,6 +124,18 @@ mod tests {
             ("serfHealth", "Agent alive and reachable", "Agent alive and reachable"),
         ] {
             assert_eq!(public_output(&CheckId::parse(id).unwrap(), output), expected);
+        }
+    }
+
+    #[test]
+    fn a_public_url_has_no_user_and_no_query() {
+        for (url, expected) in [
+            ("http://h/up", "http://h/up"),
+            ("http://h/up?to=a@b", "http://h/up?..."),
+            ("https://key@h/up", "...@h/up"),
+            ("https://key:p?w@h/up?a=b", "...@h/up?..."),
+        ] {
+            assert_eq!(public_url(url), expected);
         }
     }
 
