@@ -66,6 +66,7 @@ pub use self::{
         force_cutover, force_end, restore_problem,
     },
     run::{Settings, run},
+    spine::is_held,
 };
 
 /// Client of the registry that Spine replaces.

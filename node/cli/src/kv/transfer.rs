@@ -8,7 +8,8 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use spine_client::{Client, proto as v1};
-use spine_core::{Command, Guard, Put, Repeat};
+use spine_core::{Command, Guard, KvRow, Put, Repeat};
+use spine_mirror::is_held;
 use spine_model::names::{folded, nearest, shown};
 
 use super::listing::Listing;
@@ -114,14 +115,14 @@ impl ExportedKey {
                 "{key:.200} can't be imported: {rejection}; remove it from the input"
             ))
         })?;
-        Ok(ImportedKey { request, is_locked })
+        Ok(ImportedKey { request, is_locked: is_locked || flags == KvRow::DELAYED_PLACE_FLAGS })
     }
 }
 
 /// Valid key of an export.
 pub(super) struct ImportedKey {
     pub(super) request: v1::PutRequest,
-    /// True if a session held the key when it was read.
+    /// True if a session or a lock delay held the key when it was read.
     pub(super) is_locked: bool,
 }
 
@@ -149,10 +150,6 @@ impl LeftOut {
         };
         writeln!(streams.err, "note: {keys} left out: a locked or leased key would outlive its holder")
     }
-}
-
-fn is_held(kv: &v1::KeyValue) -> bool {
-    kv.lease.is_some() || kv.lock.is_some()
 }
 
 fn text_of(key: &[u8]) -> Result<&str, Failure> {

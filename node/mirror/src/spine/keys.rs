@@ -154,9 +154,13 @@ fn update(batch: Batch) -> Update {
 }
 
 fn entry(kv: &v1::KeyValue) -> Entry {
-    // Nothing would end the copy of a lost holder's place, so it would hold its lock for ever.
-    let is_delayed_place = kv.flags == KvRow::DELAYED_PLACE_FLAGS;
-    Entry::new(detached(&kv.value), kv.flags, kv.lease.is_some() || kv.lock.is_some() || is_delayed_place)
+    Entry::new(detached(&kv.value), kv.flags, is_held(kv))
+}
+
+/// True if a key ends or is released without a write: with its lease, its session or its lock delay. Nothing would end a
+/// copy of it.
+pub fn is_held(kv: &v1::KeyValue) -> bool {
+    kv.lease.is_some() || kv.lock.is_some() || kv.flags == KvRow::DELAYED_PLACE_FLAGS
 }
 
 /// Copies bytes out of their message, which would otherwise stay in memory with them.

@@ -16,6 +16,7 @@ use spine_client::{
 use spine_core::mirror::{Cutover, Ownership, Safeguard, Safeguards, Side, Subject};
 use tokio::time::Instant;
 
+pub use self::keys::is_held;
 use crate::{
     Error, Result,
     record::{Record, RecordStore},

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, fmt};
 
 use spine_client::proto::KeyValue;
-use spine_core::{Key, KvRow, limits::VALUE_BYTES_MAX};
+use spine_core::{Key, limits::VALUE_BYTES_MAX};
+use spine_mirror::is_held;
 
 /// Most operations in a transaction.
 const OPERATIONS_MAX: usize = 128;
@@ -83,11 +84,6 @@ impl Plan {
     }
 }
 
-/// True if a key ends or is released without a write: with its lease, its session or its lock delay.
-fn is_held(row: &KeyValue) -> bool {
-    row.lease.is_some() || row.lock.is_some() || row.flags == KvRow::DELAYED_PLACE_FLAGS
-}
-
 impl Change {
     pub(super) fn verb(&self) -> &'static str {
         match (&self.before, &self.after) {
@@ -144,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_place_in_its_lock_delay_is_neither_restored_nor_deleted() {
-        let place = |key| KeyValue { flags: KvRow::DELAYED_PLACE_FLAGS, ..row(key, "") };
+        let place = |key| KeyValue { flags: spine_core::KvRow::DELAYED_PLACE_FLAGS, ..row(key, "") };
         let plan = Plan::new(b"", vec![place("job/1")], vec![place("job/2")], true);
         assert_eq!((plan.changes.len(), plan.skipped.len()), (0, 2));
     }
