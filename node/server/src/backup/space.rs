@@ -1,9 +1,9 @@
 //! Space for backups on the disk of the data. A server stops when that disk is full, so the data come first.
 
-use std::{io, path::Path};
+use std::{fs, io, path::Path};
 
 use super::{names::expendable, store::BackupStore};
-use crate::machine::Disk;
+use crate::{config::LOCAL_BACKUPS, machine::Disk};
 
 /// Free space for the log.
 const LOG_BYTES: u64 = 512 << 20;
@@ -43,10 +43,15 @@ impl<'a> Reserve<'a> {
         self.check(more).is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
     }
 
-    /// Removes the oldest backups until `more` bytes fit beside the reserve. The newest one stays.
+    /// Removes the oldest local backups so that `more` bytes fit beside the reserve. The newest one stays.
     pub(super) fn make_room(self, store: &dyn BackupStore, more: u64) -> io::Result<()> {
+        let lacking =
+            self.bytes.saturating_add(more).saturating_sub(Disk::of(self.data_dir)?.available_bytes);
         let oldest_first = expendable(store.files()?.iter().map(String::as_str));
-        for name in oldest_first.iter().take_while(|_| self.is_short_of(more)) {
+        let folder = self.data_dir.join(LOCAL_BACKUPS);
+        let sizes = oldest_first.iter().map(|name| Ok(fs::metadata(folder.join(name.to_string()))?.len()));
+        let sizes = sizes.collect::<io::Result<Vec<_>>>()?;
+        for name in &oldest_first[..count_to_remove(&sizes, lacking)] {
             store.remove(&name.to_string())?;
             tracing::warn!(file = %name, "a backup was removed, because the disk of the data is short of space");
         }
@@ -54,9 +59,14 @@ impl<'a> Reserve<'a> {
     }
 }
 
+/// Number of the first files that have `lacking` bytes together. 0 if all have fewer: they would be lost for nothing.
+fn count_to_remove(sizes: &[u64], lacking: u64) -> usize {
+    (0..=sizes.len()).find(|&count| sizes[..count].iter().sum::<u64>() >= lacking).unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::{fs, sync::Arc, time::Duration};
+    use std::{fs::File, sync::Arc, time::Duration};
 
     use super::*;
     use crate::{
@@ -65,18 +75,25 @@ mod tests {
     };
 
     #[test]
-    fn backups_give_way_only_on_a_short_disk_and_the_newest_stays() {
+    fn backups_give_way_only_where_that_ends_a_shortage_and_the_newest_stays() {
+        // The files are holes, and far larger than what others write to the disk meanwhile.
+        const SIZE: u64 = 1 << 40;
         let place = tempfile::tempdir().unwrap();
+        let folder = place.path().join(LOCAL_BACKUPS);
+        fs::create_dir(&folder).unwrap();
         let names = [1, 2, 3].map(|index| BackupName::new("a1", index, Duration::ZERO).to_string());
         for name in &names {
-            fs::write(place.path().join(name), "").unwrap();
+            File::create(folder.join(name)).unwrap().set_len(SIZE).unwrap();
         }
         let runtime = Arc::new(tokio::runtime::Builder::new_current_thread().build().unwrap());
-        let store = store::open(&BackupTo::Directory(place.path().into()), &runtime).unwrap();
-        Reserve { data_dir: place.path(), bytes: 0 }.make_room(&*store, 0).unwrap();
-        assert_eq!(store.files().unwrap().len(), 3);
+        let store = store::open(&BackupTo::Directory(folder), &runtime).unwrap();
+        let free = Disk::of(place.path()).unwrap().available_bytes;
 
-        let short = Reserve::new(place.path(), u64::MAX);
+        for (bytes, kept) in [(0, 3), (free + 5 * SIZE / 2, 3), (free + SIZE / 2, 2), (free + SIZE / 2, 1)] {
+            Reserve { data_dir: place.path(), bytes }.make_room(&*store, 0).unwrap();
+            assert_eq!(store.files().unwrap().len(), kept);
+        }
+        let short = Reserve { data_dir: place.path(), bytes: free + SIZE / 2 };
         short.make_room(&*store, 0).unwrap();
         assert_eq!(store.files().unwrap(), names[2..]);
         assert_eq!(short.check(0).unwrap_err().kind(), io::ErrorKind::StorageFull);
