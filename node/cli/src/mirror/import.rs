@@ -96,7 +96,12 @@ impl Import {
         let definitions = progress::during(streams, "reading Consul", reading).await?;
         // The imported rules would seem to protect the keys.
         if !self.public && !demands_certificate(connection, &client).await? {
-            old.check_exposure(client.clone()).await?;
+            match old.check_exposure(client.clone()).await {
+                Err(refusal @ spine_mirror::Error::Conflict(_)) if self.dry_run => {
+                    writeln!(streams.err, "warning: the import would be refused: {refusal}")?;
+                }
+                checked => checked?,
+            }
         }
         let governance = client.governance.status().await?;
         let enforced = if governance.dry_run { GovernanceMode::Open } else { governance.mode() };
