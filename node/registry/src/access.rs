@@ -394,6 +394,18 @@ impl AccessControl {
     /// # Errors
     /// [`Rejection::Forbidden`] with the reason.
     pub fn require(&self, state: &State, sender: Sender<'_>, needs: &[Need]) -> Result<(), Rejection> {
+        self.note_future_needs(state, sender, needs.iter().cloned());
+        self.require_today(state, sender, needs)
+    }
+
+    /// Like [`require`](Self::require), for needs that public discovery will meet: the sender isn't noted as one that will
+    /// be refused.
+    pub(crate) fn require_today(
+        &self,
+        state: &State,
+        sender: Sender<'_>,
+        needs: &[Need],
+    ) -> Result<(), Rejection> {
         if sender.dialect.is_cluster() {
             return Ok(());
         }
@@ -401,7 +413,6 @@ impl AccessControl {
             self.guard_governance(state, sender, needs)?;
         }
         let holder = self.holders.find(state, sender);
-        self.note_future_needs(state, sender, needs.iter().cloned());
         self.enforce(state, &self.authorizer(state), sender.dialect, principal(&holder), needs)
     }
 

@@ -146,7 +146,10 @@ impl View {
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden).
     pub fn require_for_lookup(&self, need: Need) -> Result<(), Error> {
-        if self.is_public(&need) { Ok(()) } else { self.require(need) }
+        if self.is_public(&need) {
+            return Ok(());
+        }
+        Ok(self.access.require_today(&self.state, (&self.cx).into(), &[need])?)
     }
 
     /// True if public discovery meets a need of the sender.

@@ -46,6 +46,9 @@ fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen(
             upgrade(&mut site, server);
             site.start(server, &format!("spine serve --data-dir /var/lib/spine {option}"));
             site.until_logged(server, "· ready");
+            // Lookups will stay public, unlike the defaults of a service.
+            site.must(server, "curl -f localhost:8500/v1/discovery-chain/web");
+            site.must(server, "curl --interface 127.0.0.2 127.0.0.1:8500/v1/config/service-defaults/web");
             site.must(server, read);
             site.must(server, command);
             let is_chosen = (option, command) != choices[0];
@@ -56,8 +59,9 @@ fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen(
             let reader =
                 r#"a client without a valid credential at 127.0.0.1, which may not read key "app/color""#;
             assert_eq!(
-                [status.contains("keys need a right"), status.contains(reader)],
-                [!is_chosen; 2],
+                ["keys need a right", reader, r#"127.0.0.2, which may not read service "web""#]
+                    .map(|text| status.contains(text)),
+                [!is_chosen; 3],
                 "{status}"
             );
 

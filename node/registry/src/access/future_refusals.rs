@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use parking_lot::Mutex;
-use spine_core::{
-    State, Topic,
-    access::{Need, Resource},
-};
+use spine_core::{State, Topic, access::Need};
 
 use super::{AccessControl, Sender, principal};
 use crate::limits::FUTURE_REFUSALS_MAX;
@@ -33,7 +30,7 @@ impl AccessControl {
         );
     }
 
-    /// Notes the sender of a request with these needs, if it will be refused.
+    /// Notes the sender of a request with these needs, if it will be refused. Public discovery meets none of them.
     pub(super) fn note_future_needs(
         &self,
         state: &State,
@@ -46,12 +43,7 @@ impl AccessControl {
         // Without an address the server itself reads, as for DNS.
         let Some(peer) = sender.peer else { return };
         let mode = state.governance().settings().content.mode;
-        // The others stay public, or already need a right.
-        let will_close = |need: &Need| {
-            !mode.requires(need)
-                && !matches!(need.resource, Resource::Service | Resource::Node | Resource::Query)
-        };
-        let mut needs = needs.filter(will_close).peekable();
+        let mut needs = needs.filter(|need| !mode.requires(need)).peekable();
         if needs.peek().is_none() {
             return;
         }

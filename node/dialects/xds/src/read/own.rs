@@ -315,7 +315,7 @@ impl<'a> OwnReader<'a> {
             // Public discovery shows no header that a route matches or sets.
             let has_headers = built.config.entries.values().any(|row| {
                 matches!(row.content.kind, ConfigKind::ServiceRouter | ConfigKind::ServiceSplitter)
-                    && row.content.text.contains("Header")
+                    && [r#"Header":"#, r#"Headers":"#].iter().any(|field| row.content.text.contains(field))
             });
             let require = if has_headers { View::require } else { View::require_for_lookup };
             for service in built.services.iter().map(AsRef::as_ref).chain([service]) {
