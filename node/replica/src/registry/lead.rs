@@ -474,7 +474,8 @@ impl LeaderWriter {
         answer: impl FnOnce(Result<Vec<Applied>, ProposeError>, Vec<Request>) + Send + 'static,
     ) {
         let now = self.update_time();
-        let entry = Entry { time: self.time.stamp(), wall: self.clock.wall(), requests };
+        let wall = self.condition.agreed_wall(self.clock.wall());
+        let entry = Entry { time: self.time.stamp(), wall, requests };
         let bytes = Bytes::from(codec::encode_entry(&entry, self.hub.newest().rules()));
         let requests = entry.requests;
         let mut in_flight = InFlightEntry {
