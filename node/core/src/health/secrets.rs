@@ -2,19 +2,29 @@
 //! URL. Public discovery also hides its details: the user and the query of the URL, the definition for an external
 //! monitor, and all that the monitored program has put into the output.
 
-use std::{borrow::Cow, ops::Range};
+use std::{borrow::Cow, ops::Range, sync::Arc};
 
 use super::{Check, HOST_CONTACT, NO_RESPONSE, TTL_EXPIRED};
 use crate::{command::CheckKind, id::CheckId};
 
 /// Text between the status and the body of a response, in the output of an HTTP probe.
 pub const BEFORE_BODY: &str = " Output: ";
-/// Beginnings of the outputs that probes make.
-const PROBE_OUTPUTS: [&str; 5] = ["HTTP ", "TCP connect ", "gRPC check ", "Critical from ", NO_RESPONSE];
+/// Beginnings of the outputs that HTTP and TCP probes make.
+const PROBE_OUTPUTS: [&str; 4] = ["HTTP ", "TCP connect ", "Critical from ", NO_RESPONSE];
 /// Output in the place of one that isn't public.
 const HIDDEN: &str = "<hidden>";
 
 impl Check {
+    /// Check as an agent gets it, without the detail that only a server's probes need. An agent of release 0.7.0 couldn't
+    /// decode that.
+    pub fn for_agents(self: &Arc<Self>) -> Arc<Self> {
+        let mut check = self.clone();
+        if check.details.is_remote {
+            Arc::make_mut(&mut check).details.is_remote = false;
+        }
+        check
+    }
+
     /// True if the definition may hold a secret. That of an external monitor is a JSON object, which the core
     /// doesn't parse.
     pub fn may_have_secrets(&self) -> bool {
@@ -32,18 +42,24 @@ impl Check {
 
     /// True if [`remove_details`](Self::remove_details) would change the check.
     pub fn has_details(&self) -> bool {
-        public_output(&self.definition.id, &self.output) != &*self.output
+        self.public_output(&self.output) != &*self.output
             || !self.details.monitor.is_empty()
             || matches!(&self.definition.kind, CheckKind::Http(probe) if probe.url.contains(['@', '?']))
     }
 
     /// Leaves out the details that public discovery doesn't show.
     pub fn remove_details(&mut self) {
-        self.output = public_output(&self.definition.id, &self.output).into();
+        self.output = self.public_output(&self.output).into();
         self.details.monitor = "".into();
         if let CheckKind::Http(probe) = &mut self.definition.kind {
             probe.url = public_url(&probe.url).into();
         }
+    }
+
+    /// Part of an output of this check that Spine itself has written.
+    pub(crate) fn public_output<'a>(&self, output: &'a str) -> &'a str {
+        let is_probe = matches!(self.definition.kind, CheckKind::Http(_) | CheckKind::Tcp(_));
+        public_output(&self.definition.id, is_probe, output)
     }
 }
 
@@ -57,14 +73,14 @@ fn public_url(url: &str) -> String {
     }
 }
 
-/// Part of a check's output that Spine itself has written. A probe's output ends before a query or a body, and
-/// is hidden if it names a user.
-pub(crate) fn public_output<'a>(id: &CheckId, output: &'a str) -> &'a str {
+/// Part of an output that Spine itself has written. That of an HTTP or TCP probe ends before a query or a body, and is
+/// hidden if it names a user. Scripts print the same beginnings, so `is_probe` must be known.
+pub(crate) fn public_output<'a>(id: &CheckId, is_probe: bool, output: &'a str) -> &'a str {
     if output.is_empty() || id.is_maintenance() || ["serfHealth", HOST_CONTACT].contains(&id.as_str()) {
         output
     } else if output.starts_with(TTL_EXPIRED) {
         TTL_EXPIRED
-    } else if PROBE_OUTPUTS.iter().any(|start| output.starts_with(start)) {
+    } else if is_probe && PROBE_OUTPUTS.iter().any(|start| output.starts_with(start)) {
         let ends = [output.find('?'), output.find(BEFORE_BODY)];
         let own = &output[..ends.into_iter().flatten().min().unwrap_or(output.len())];
         if own.contains('@') { HIDDEN } else { own }
@@ -119,11 +135,12 @@ mod tests {
             ("web", "HTTP GET http://key@h/up: 200 OK Output: fine", "<hidden>"),
             ("web", "TCP connect h:1: refused", "TCP connect h:1: refused"),
             ("web", "TTL expired (last output before timeout follows): note", "TTL expired"),
-            ("web", "what a script has printed", "<hidden>"),
+            ("web", "gRPC check h:1: Internal: password", "<hidden>"),
+            ("script", "HTTP CRITICAL: password", "<hidden>"),
             ("web", "", ""),
             ("serfHealth", "Agent alive and reachable", "Agent alive and reachable"),
         ] {
-            assert_eq!(public_output(&CheckId::parse(id).unwrap(), output), expected);
+            assert_eq!(public_output(&CheckId::parse(id).unwrap(), id == "web", output), expected);
         }
     }
 

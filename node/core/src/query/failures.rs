@@ -11,7 +11,7 @@ use crate::{
     access::{Access, Mode, Need, Reader, Resource, Secrecy},
     command::{CheckKind, Status},
     event::Topic,
-    health::{Check, public_output},
+    health::Check,
     id::{CheckKey, InstanceId, NodeName, ServiceName},
     limits,
     mesh::SIDECAR_SUFFIX,
@@ -159,7 +159,7 @@ fn list(state: &State, summaries: ServiceList, reader: &Reader<'_>) -> FailureLi
         let summary = subject.service().and_then(|name| services.get(name));
         let mut output = cause(state, worst);
         if !worst.output.is_empty() && !reader.may_read_output(&worst.node, subject.service()) {
-            output = public_output(&worst.definition.id, &output).into();
+            output = worst.public_output(&output).into();
         }
         Failure {
             service: summary.map(|summary| &summary.name).or(subject.service()).cloned(),

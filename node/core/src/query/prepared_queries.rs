@@ -43,7 +43,7 @@ impl Query for AllPreparedQueries {
                 None => reader.may_read(Resource::Governance, b""),
             })
         });
-        Ok(rows)
+        Ok(rows.into_iter().map(|row| hide_session(row, reader)).collect())
     }
 
     fn secrecy(&self) -> Secrecy {
@@ -65,7 +65,7 @@ impl Query for OnePreparedQuery {
 
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         require_name(found.as_ref().map(|row| &row.content), reader)?;
-        Ok(found)
+        Ok(found.map(|row| hide_session(row, reader)))
     }
 
     fn secrecy(&self) -> Secrecy {
@@ -94,7 +94,7 @@ impl Query for ResolvePreparedQuery {
 
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         require_name(found.as_ref().map(|row| &row.content), reader)?;
-        Ok(found)
+        Ok(found.map(|row| Arc::unwrap_or_clone(hide_session(row.into(), reader))))
     }
 
     fn secrecy(&self) -> Secrecy {
@@ -135,6 +135,19 @@ fn resolve(state: &State, asked: &str) -> Option<StoredRow<PreparedQuery>> {
 fn require_name(query: Option<&PreparedQuery>, reader: &Reader<'_>) -> Result<(), Need> {
     let name = query.and_then(PreparedQuery::governed_name);
     name.map_or(Ok(()), |name| reader.require(Need::named(Access::Read, Resource::Query, name)))
+}
+
+/// Leaves out the session of a query that the reader sees only by public discovery.
+fn hide_session(
+    mut row: Arc<StoredRow<PreparedQuery>>,
+    reader: &Reader<'_>,
+) -> Arc<StoredRow<PreparedQuery>> {
+    let lacks_right =
+        |name: &Arc<str>| reader.require_right(Need::named(Access::Read, Resource::Query, name)).is_err();
+    if row.content.session.is_some() && row.content.governed_name().is_some_and(lacks_right) {
+        Arc::make_mut(&mut row).content.session = None;
+    }
+    row
 }
 
 /// Execution of a prepared query: the healthy instances that it finds. Every API executes them with this

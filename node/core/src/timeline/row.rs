@@ -32,7 +32,8 @@ impl TimelineRow {
     pub(crate) fn restrict_output(row: &mut Arc<Self>, reader: &Reader<'_>) {
         let TimelineChange::Status(change) = &row.change else { return };
         if !reader.may_read_output(&change.check.node, row.subject.service()) {
-            let output = public_output(&change.check.id, &change.output).into();
+            // A row doesn't have the kind of its check.
+            let output = public_output(&change.check.id, false, &change.output).into();
             let change = TimelineChange::Status(StatusChange { output, ..change.clone() });
             Arc::make_mut(row).change = change;
         }

@@ -28,6 +28,11 @@ proptest! {
             for mut endpoint in endpoints {
                 endpoint.held = held;
                 let stored = encode_stored(&endpoint);
+                let mut remote = endpoint.clone();
+                for check in &mut remote.checks {
+                    Arc::make_mut(check).details.is_remote = true;
+                }
+                assert_eq!(encode_stored(&remote), stored, "agents of release 0.7.0 don't know this detail");
                 // No API shows this hash, which covers the secrets of checks.
                 Arc::make_mut(&mut endpoint.instance).content = 0;
                 assert_eq!(decode_stored(&stored), Ok(endpoint), "{api}");

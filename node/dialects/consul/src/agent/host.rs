@@ -285,7 +285,7 @@ fn host_state(host: HostView, call: &Call) -> HostState<Arc<Instance>, Arc<Check
         address: host.node.definition.address.clone(),
         node_created: host.node.create_index,
         instances: host.instances,
-        checks: host.checks,
+        checks: host.checks.iter().map(Check::for_agents).collect(),
         removed,
         mode: if settings.dry_run { Mode::Open } else { settings.mode },
         public_discovery: is_public(Resource::Service) && is_public(Resource::Node),

@@ -17,7 +17,7 @@ pub fn encode_stored(endpoint: &Endpoint) -> Vec<u8> {
     let Endpoint { node, instance, checks, held } = endpoint;
     let instance = &Instance { content: 0, ..Instance::clone(instance) };
     // Each row is encoded alone, because the size of one encoded value is limited.
-    let checks: Vec<_> = checks.iter().map(encode_row).collect();
+    let checks: Vec<_> = checks.iter().map(|check| encode_row(&check.for_agents())).collect();
     let mut bytes = vec![u8::from(*held)];
     for row in [encode_row(node), encode_row(instance)].iter().chain(&checks) {
         prost::encoding::encode_varint(row.len() as u64, &mut bytes);
