@@ -94,7 +94,9 @@ fn must_run(release: &Release, archive: &Path) {
     let (http, grpc) = (site.servers[0].http, site.servers[0].grpc.to_string());
     assert!(!http::put_key(http, "stranger", "x"), "the mode is kept");
 
-    site.start_agent(&grpc);
+    let join =
+        if site.has_identities { format!("https://{}", site.servers[0].https) } else { http.to_string() };
+    site.start_agent(&join);
     let registered = || send(http, Method::GET, "catalog/service/web", &Value::Null)[0].clone();
     let node = fs::read_to_string(place.path().join("agent/node-id")).unwrap();
     assert_eq!(registered()["ID"], node.trim());
@@ -130,7 +132,11 @@ fn must_restore(release: &Release, archive: &Path) {
         site.start(0, &["serve"]);
     }
     site.servers[0].await_ready();
-    must_answer(site.servers[0].http, &answers);
+    // The server is a new one, so its node has another id.
+    let (http, path) = (site.servers[0].http, "catalog/service/first");
+    let [former, new] =
+        [&answers[path], &send(http, Method::GET, path, &Value::Null)].map(|it| it[0]["ID"].to_string());
+    must_answer(http, &serde_json::from_str(&json!(answers).to_string().replace(&former, &new)).unwrap());
 }
 
 fn read_backup(place: &Path) -> LoadedSnapshot {
@@ -243,7 +249,11 @@ impl Site {
             place: place.to_owned(),
             binary: binary.to_owned(),
             has_identities,
-            options: if has_identities { vec![PATIENT_STOP.into()] } else { key_options(place).into() },
+            options: if has_identities {
+                vec![PATIENT_STOP.into()]
+            } else {
+                [&key_options(place)[..], &["--governance=writes".into()]].concat()
+            },
             servers: SERVERS.map(&mut machine),
             agent: machine("agent"),
         }
@@ -283,10 +293,7 @@ impl Site {
         let peers = self.servers.iter().map(|server| server.peer);
         let list = spine_testbed::server::founders(SERVERS.iter().zip(peers));
         for (at, engine) in ["segment", "segment", "sled"].into_iter().enumerate() {
-            self.start(
-                at,
-                &["serve", "--governance=writes", "--initial-cluster", &list, "--log-engine", engine],
-            );
+            self.start(at, &["serve", "--initial-cluster", &list, "--log-engine", engine]);
         }
         self.servers.iter_mut().for_each(Machine::await_ready);
         self.servers[0].http.to_string()
