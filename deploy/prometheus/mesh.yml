@@ -3,7 +3,7 @@ scrape_configs:
   - job_name: spine-sidecars
     scrape_interval: 15s
     consul_sd_configs:
-      # In the mode `all`, add a `token` that may read all services and nodes.
+      # In the mode `all` without public discovery, add a `token` that may read all services and nodes.
       - server: 127.0.0.1:8500
     relabel_configs:
       # `spine connect envoy --metrics-port` sets this metadata.

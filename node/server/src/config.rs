@@ -237,9 +237,10 @@ pub enum ConfigError {
     /// A new server has no option that says how writes are governed.
     #[error(
         "this server has no identity. To add it to a cluster, run `spine join` with an invitation; to found a secure one, \
-         run `spine init`.\nWithout them, spine serve needs an option for the governance of writes; give one of\n  \
-         --governance writes  writes need a credential\n  \
+         run `spine init`.\nWithout them, spine serve needs an option for access control; give one of\n  \
+         --initial-management-token-file FILE  everybody finds services, and all else needs a credential\n  \
          --governance all     reads and writes need a credential\n  \
+         --governance writes  writes need a credential, and everybody reads all keys\n  \
          --governance open    everybody who reaches a port may do everything"
     )]
     Ungoverned,

@@ -8,7 +8,6 @@
 //! | `key.pem`, `certificate.pem`, `ca.pem` | TLS of all ports. The [`keeper`] replaces the last two |
 //! | `seal.key`, `old-seal.key` | sealing keys |
 //! | `wrapping.key` | key with which it opens the sealing key of a [`rotation`] |
-//! | `mode-reached` | exists once the cluster was in the stored mode. From then on the server follows any mode |
 //! | `token`, `context.env` | management token of this server, and the context that uses it |
 //! | `founding-invitation` | with which a founder joins if the cluster exists; removed once it is a member |
 

@@ -11,7 +11,7 @@ pub enum ObjectError {
     /// The cluster requires no credentials, and so has no governance objects.
     #[error(
         "the cluster is in the mode open, in which it has no policies, roles, tokens and logins; \
-         spine governance mode writes enables them"
+         spine governance mode all --keep-discovery enables them"
     )]
     Disabled,
     /// A field has a value that no cluster takes.
