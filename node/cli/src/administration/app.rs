@@ -132,12 +132,14 @@ impl App {
     }
 
     async fn write_policy(&self, client: &Client, name: &str) -> Result<(), Failure> {
-        let rules = self.rules();
+        let rules = self.rules(client.governance.status().await?.public_discovery());
         let present = client.objects().get(v1::ObjectKind::Policy, name).await?;
         let present_rules =
             present.as_ref().and_then(stored::<Policy>).and_then(|it| it.object.rules).unwrap_or_default();
+        // Where public discovery stands in for a rule, nothing is lost.
+        let covered = self.rules(false);
         let lost: Vec<_> =
-            present_rules.lines().filter(|line| !rules.lines().any(|new| new == *line)).collect();
+            present_rules.lines().filter(|line| !covered.lines().any(|new| new == *line)).collect();
         if !lost.is_empty() && !self.replace {
             let problem = format!(
                 "the policy {name} would lose {}; repeat its options, or add --replace",
@@ -156,7 +158,7 @@ impl App {
     }
 
     /// Rules for registering, finding others, and keys with locks. `hms_spine` also keeps URLs below `services/`.
-    fn rules(&self) -> String {
+    fn rules(&self, has_public_discovery: bool) -> String {
         let name = &self.name;
         let own = [
             ("service", name.clone(), "write"),
@@ -164,11 +166,12 @@ impl App {
             ("service_prefix", String::new(), "read"),
             ("node_prefix", String::new(), "read"),
             ("key", format!("services/{name}"), "write"),
-            ("key_prefix", "services/".to_owned(), "read"),
         ];
+        // Public discovery shows those URLs without the folders below them, which a rule can't leave out.
+        let urls = (!has_public_discovery).then(|| ("key_prefix", "services/".to_owned(), "read"));
         let keys = self.prefixes.iter().map(|prefix| ("key_prefix", prefix.clone(), "write"));
         let sessions = self.consul_sessions.then(|| ("session_prefix", String::new(), "write"));
-        own.into_iter().chain(keys).chain(sessions).fold(
+        own.into_iter().chain(urls).chain(keys).chain(sessions).fold(
             String::new(),
             |mut rules, (resource, name, access)| {
                 let _ = writeln!(rules, "{resource} {} {{ policy = \"{access}\" }}", json!(name));
