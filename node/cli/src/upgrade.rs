@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::{
     Connection, Printing, Streams, doctor,
+    effects::Consent,
     exit::Failure,
     facts::{Fact, Report, print_report},
 };
@@ -36,20 +37,20 @@ enum UpgradeCommand {
     Status,
     /// Make the upgrade final. The cluster starts to use the new features, and no server can go back to the
     /// older release. The command is rejected while a server runs an older one
-    Finalize,
+    Finalize(Consent),
 }
 
 impl Upgrade {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let client = self.connection.client(streams).await?;
+        let gathered = timeout(SERVERS_ASKED_WITHIN, doctor::gather(&self.connection, streams)).await;
+        let facts = gathered.ok().and_then(Result::ok);
+        // The server that is asked for the status may be of the older release, which doesn't know of the switch.
+        let refused_readers = facts.as_ref().and_then(doctor::future_refusals);
         match self.command {
             UpgradeCommand::Status => {
                 let status = client.admin.upgrade_status().await?;
-                let gathered = timeout(SERVERS_ASKED_WITHIN, doctor::gather(&self.connection, streams)).await;
-                let facts = gathered.ok().and_then(Result::ok);
-                let mut report = UpgradeReport::from(status);
-                // The server that was asked may be of the older release, which doesn't know of the switch.
-                report.refused_readers = facts.as_ref().and_then(doctor::future_refusals);
+                let report = UpgradeReport { refused_readers, ..status.into() };
                 print_report(streams, self.printing.output, &report)?;
                 // Upgraded servers refuse growth beyond their memory as soon as they are a majority.
                 let unchecked =
@@ -59,7 +60,12 @@ impl Upgrade {
                 }
                 Ok(())
             }
-            UpgradeCommand::Finalize => {
+            UpgradeCommand::Finalize(consent) => {
+                if let Some(readers) = refused_readers {
+                    let refused = readers.iter().map(|reader| format!("this refuses {reader}"));
+                    let effects: Vec<_> = [KEYS_NEED_A_RIGHT.to_owned()].into_iter().chain(refused).collect();
+                    streams.announce(&effects, consent.yes)?;
+                }
                 let rules = client.admin.finalize_upgrade().await?;
                 Ok(writeln!(streams.out, "the upgrade is final: rules {rules} are in force")?)
             }
@@ -68,7 +74,7 @@ impl Upgrade {
 }
 
 /// Announcement of the switch to public discovery.
-const KEYS_NEED_A_RIGHT: &str = "the mode changes from `writes` to `all --keep-discovery`: everybody finds services, \
+pub(crate) const KEYS_NEED_A_RIGHT: &str = "the mode changes from `writes` to `all --keep-discovery`: everybody finds services, \
     but keys need a right; `spine governance mode writes` keeps the mode";
 
 /// Features that change what a running system does, in the operator's words.
@@ -150,6 +156,7 @@ impl Report for UpgradeReport {
         let mut facts = vec![Fact::new("rules in force", &self.rules)];
         if let Some(readers) = &self.refused_readers {
             facts.push(Fact::new("once final", KEYS_NEED_A_RIGHT));
+            facts.push(Fact::new("readers checked", "only those of upgraded servers, since their start"));
             facts.extend(readers.iter().map(|reader| Fact::new("will be refused", reader)));
         }
         if self.r#final {

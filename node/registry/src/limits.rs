@@ -137,3 +137,5 @@ pub const UNEXPIRING_INSTANCES_MAX: usize = 1_000;
 
 /// Readers that a server notes because the next mode of its cluster will refuse them.
 pub(crate) const FUTURE_REFUSALS_MAX: usize = 100;
+/// Missing rights that are noted for each of those readers.
+pub(crate) const FUTURE_NEEDS_MAX: usize = 10;

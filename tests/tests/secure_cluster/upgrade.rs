@@ -50,14 +50,14 @@ fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen(
             site.must(server, "curl -f localhost:8500/v1/discovery-chain/web");
             site.must(server, "curl --interface 127.0.0.2 127.0.0.1:8500/v1/config/service-defaults/web");
             site.must(server, read);
+            site.must(server, "curl localhost:8500/v1/kv/app/size");
             site.must(server, command);
             let is_chosen = (option, command) != choices[0];
             if is_chosen {
                 site.until_printed(server, "spine policy list", "keep-mode-writes");
             }
             let status = site.must(server, "spine upgrade status");
-            let reader =
-                r#"a client without a valid credential at 127.0.0.1, which may not read key "app/color""#;
+            let reader = r#"a client without a valid credential at 127.0.0.1, which may not read key "app/color", read key "app/size""#;
             assert_eq!(
                 ["keys need a right", reader, r#"127.0.0.2, which may not read service "web""#]
                     .map(|text| status.contains(text)),
@@ -65,9 +65,16 @@ fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen(
                 "{status}"
             );
 
-            site.until_printed(server, "spine upgrade finalize", "are in force");
+            assert_eq!(site.run(server, "spine doctor").0.concat().contains("keys need a right"), !is_chosen);
+
+            site.must(server, "spine app pay --out pay.token");
+            site.until_printed(server, "spine upgrade status", "final in");
+            let finalized = site.must(server, "spine upgrade finalize");
+            assert_eq!(finalized.contains(reader), !is_chosen, "{finalized}");
             assert_eq!(site.run(server, read).1, if is_chosen { 0 } else { 22 });
             site.says(0, server, "curl -f localhost:8500/v1/catalog/nodes", server);
+            site.must(server, "spine app pay --out pay.token");
+            assert_eq!(site.must(server, "spine policy show app-pay").contains(r#""services/""#), is_chosen);
         }
     });
 }

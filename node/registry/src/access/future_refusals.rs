@@ -6,17 +6,22 @@ use parking_lot::Mutex;
 use spine_core::{State, Topic, access::Need};
 
 use super::{AccessControl, Sender, principal};
-use crate::limits::FUTURE_REFUSALS_MAX;
+use crate::limits::{FUTURE_NEEDS_MAX, FUTURE_REFUSALS_MAX};
 
-/// First need that each reader lacks, by the reader's description.
+/// First needs that each reader lacks, by the reader's description.
 #[derive(Default)]
-pub(super) struct FutureRefusals(Mutex<BTreeMap<String, Need>>);
+pub(super) struct FutureRefusals(Mutex<BTreeMap<String, Vec<Need>>>);
 
 impl AccessControl {
-    /// Readers since this server's start that will be refused, each with a right that it lacks.
+    /// Readers since this server's start that will be refused, each with the rights that it lacks.
     pub fn future_refusals(&self) -> Vec<String> {
         let readers = self.future_refusals.0.lock();
-        readers.iter().map(|(reader, need)| format!("{reader}, which may not {need}")).collect()
+        let describe = |(reader, needs): (&String, &Vec<Need>)| {
+            let more = if needs.len() == FUTURE_NEEDS_MAX { ", and maybe more" } else { "" };
+            let needs: Vec<_> = needs.iter().map(ToString::to_string).collect();
+            format!("{reader}, which may not {}{more}", needs.join(", "))
+        };
+        readers.iter().map(describe).collect()
     }
 
     /// Notes the sender of a query with this interest, if it will be refused.
@@ -58,8 +63,11 @@ impl AccessControl {
             None => format!("a client without a valid credential at {host}"),
         };
         let mut readers = self.future_refusals.0.lock();
-        if readers.len() < FUTURE_REFUSALS_MAX {
-            readers.entry(reader).or_insert(need);
+        if readers.len() < FUTURE_REFUSALS_MAX || readers.contains_key(&reader) {
+            let needs = readers.entry(reader).or_default();
+            if needs.len() < FUTURE_NEEDS_MAX && !needs.contains(&need) {
+                needs.push(need);
+            }
         }
     }
 }

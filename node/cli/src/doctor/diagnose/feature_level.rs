@@ -49,7 +49,8 @@ pub(super) fn corrections(facts: &ClusterFacts) -> Vec<Finding> {
     // A server that lags behind reports an older level.
     let newest = facts.reached().map(|(_, reached)| reached.answer.rules).max();
     let rules = newest.unwrap_or(RULES_KNOWN);
-    let waiting = upgrade::corrections(rules, RULES_KNOWN);
+    let mut waiting = upgrade::corrections(rules, RULES_KNOWN);
+    waiting.extend(super::future_refusals(facts).map(|_| upgrade::KEYS_NEED_A_RIGHT));
     if waiting.is_empty() {
         return Vec::new();
     }
