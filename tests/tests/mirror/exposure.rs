@@ -35,8 +35,9 @@ fn a_protected_registry_is_copied_into_an_open_one_only_on_purpose() {
     put(old, &format!("/v1/kv/pay/password?token={ROOT}"), "hunter2");
     let operator = Operator { spine: new.grpc, old: format!("consul {old} CONSUL_HTTP_TOKEN={ROOT}") };
     for words in ["mirror import OLD", "mirror OLD", "mirror OLD --prefix pay/"] {
-        operator.sees(words, REFUSED, "or add --public");
+        operator.sees(words, REFUSED, "add --public");
     }
+    operator.sees("mirror import OLD --dry-run", 1, "the import would be refused");
     operator.sees("mirror status", 3, "no registry is mirrored");
     let _mirror = operator.start_mirror(&place.path().join("mirror"), "--public");
     await_key(&new, "pay/password", Some("hunter2"));

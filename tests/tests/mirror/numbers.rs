@@ -125,7 +125,7 @@ fn a_blocking_query_with_an_index_of_consul_returns() {
     let _mirror = std::thread::scope(|scope| {
         // No copy touches this key.
         let too_early = scope.spawn(|| blocking("kv/unused?stale&"));
-        let mirror = operator.start_mirror(&place.path().join("mirror"), "");
+        let mirror = operator.start_mirror(&place.path().join("mirror"), "--public");
         assert!(too_early.join().unwrap() >= seen + 1_000_000_000);
         mirror
     });

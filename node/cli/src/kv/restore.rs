@@ -65,8 +65,10 @@ impl Restore {
         // The source first, so that a compaction can only fail the command before its first write.
         let wanted = self.wanted(&client, streams).await?;
         if wanted.is_empty() && !self.allow_empty {
-            let problem =
-                format!("{:?} had no key then; check the prefix, or add --allow-empty", self.prefix);
+            let problem = format!(
+                "{:?} had no key then; check the prefix and the time, or add --allow-empty",
+                self.prefix
+            );
             return Err(Failure::GuardFailed(problem));
         }
         let (present, revision) = Listing::whole(&client, streams, &self.prefix, None).await?;

@@ -28,7 +28,8 @@ pub(crate) async fn check_prefix(old: &dyn OldKeyStore, spine: &dyn KeyStore, pr
         if prefix.is_empty() { "its keys".to_owned() } else { format!("the keys under {}", quoted(prefix)) };
     Err(Error::Conflict(format!(
         "the old registry needs a credential to read {keys}, and Spine would show them to everybody. Protect them \
-         first, as with `spine governance mode all --keep-discovery`, or add --public to publish them"
+         first: found the cluster by `spine init`, or run `spine governance mode all --keep-discovery` and give the \
+         mirror a token. Or add --public to publish them"
     )))
 }
 
