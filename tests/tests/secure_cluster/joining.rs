@@ -189,11 +189,14 @@ fn a_client_of_an_agent_never_goes_to_a_server_in_plain_text() {
         assert!(bootstrap.contains("127.0.0.1") && !bootstrap.contains("10.0.0.1"), "{bootstrap}");
         site.add_servers("");
         // The agent's server asks the others.
-        site.until_printed(HOST, &format!("{as_web} doctor --all"), "all reach each other");
-        let said = site.must(HOST, &format!("{as_web} connect status && {as_web} doctor"));
-        // An application's token may not read the credentials in use.
+        site.must("n1", r#"spine policy write doctor --rules 'operator = "read"'"#);
+        site.must("n1", "spine token write --policy doctor --policy app-web --out doctor");
+        let doctor = format!("SPINE_TOKEN_FILE={}/doctor spine doctor", site.home("n1"));
+        site.until_printed(HOST, &format!("{doctor} --all"), "all reach each other");
+        let said = site.must(HOST, &format!("{as_web} connect status && {doctor}"));
+        // That token may not read the credentials in use, or the keys in which a sync keeps its status.
         assert!(
-            said.contains("not on every server: credentials\n") && said.matches("unknown").count() == 1,
+            said.contains("not on every server: credentials, sync\n") && said.matches("unknown").count() == 1,
             "{said}"
         );
         site.must(HOST, &format!("{as_web} split web v1=100 --protocol http --wait"));
