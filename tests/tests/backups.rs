@@ -124,23 +124,23 @@ impl Link {
 
 #[test]
 fn a_backup_outlasts_the_timeout_has_a_checksum_and_needs_no_bulk_deletion() {
-    let (moto, data) = (Moto::with_bucket(), tempfile::tempdir().unwrap());
+    let (former, moto, data) = (Moto::with_bucket(), Moto::with_bucket(), tempfile::tempdir().unwrap());
     let directory = data.path().join("data").display().to_string();
-    let first = moto.server(&[], &["--data-dir", &directory]);
+    let first = former.server(&[], &["--data-dir", &directory]);
     await_backup(&first);
     first.put("/v1/kv/large", &"v".repeat(100_000));
     drop(first);
-    let name = moto.keys().remove(0);
+    let name = former.keys().remove(0);
     let cluster = name.split('.').next().unwrap();
     moto.put(&format!("backups/{cluster}.{:020}.2001-01-01T00-00-00Z.snapshot", 1), "old");
-    http::builder().build().unwrap().delete(moto.url(&format!("backups/{name}"))).send().unwrap();
 
     let link = Link::to(moto.address).unwrap();
     let environment = [("AWS_ENDPOINT_URL", link.url.clone()), ("AWS_TIMEOUT", "3s".to_owned())];
     let spine = moto.server(&environment, &["--data-dir", &directory, "--backup-keep", "1"]);
     await_backup(&spine);
+    wait::until_true("one backup is left", 3 * PATIENCE, || moto.keys().len() == 1);
     assert!(!spine.output().contains("the backup failed"), "{}", spine.output());
-    assert!(moto.keys().len() == 1 && !moto.keys()[0].contains("2001-01-01"), "{:?}", moto.keys());
+    assert!(!moto.keys()[0].contains("2001-01-01"), "{:?}", moto.keys());
     assert!(link.has_carried("x-amz-checksum-sha256: ") && !link.has_carried("?delete"));
 }
 

@@ -118,18 +118,22 @@ fn each_server_without_a_destination_keeps_backups_that_undo_a_mistake() {
             site.must(LAPTOP, "spine kv put app/color blue");
             // Otherwise the next backup is an hour away.
             site.says(0, LAPTOP, "spine rotate", "a backup with the new keys is written");
-            site.must(LAPTOP, "spine kv delete --prefix app/");
             site.until_printed(LAPTOP, "spine doctor; true", "none is off the servers' machines");
-            for server in SERVERS {
+            let restores = SERVERS.map(|server| {
                 let folder = site.identity_file(server, "ca.pem").parent().unwrap().with_file_name("backups");
-                let restore = format!("spine kv restore app/ --from {}", folder.display());
+                let restore = format!("spine kv restore app/ --yes --from {}", folder.display());
                 site.says(2, server, &restore, "name one of its backups");
                 let newest = format!(
                     "spine kv restore app/ --yes --from $(ls {}/*.snapshot | tail -1)",
                     folder.display()
                 );
-                site.until_printed(server, &newest, "1 created");
-                site.must(LAPTOP, "spine kv delete app/color");
+                // It fails until this server has a backup with the key.
+                site.until_printed(server, &newest, "");
+                (server, newest)
+            });
+            for (server, restore) in restores {
+                site.must(LAPTOP, "spine kv delete --prefix app/");
+                site.says(0, server, &restore, "1 created");
             }
         },
     );
