@@ -75,6 +75,7 @@ mod tests {
     };
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the reserve is measured on a real disk")]
     fn backups_give_way_only_where_that_ends_a_shortage_and_the_newest_stays() {
         // The files are holes, and far larger than what others write to the disk meanwhile.
         const SIZE: u64 = 1 << 40;
