@@ -48,15 +48,22 @@ impl Secrecy {
         if is_public_key(key) { Self::Discovery } else { Self::Governed }
     }
 
-    /// Secrecy of the present keys of an interval.
+    /// Secrecy of the present keys of an interval. Of the public folder, only single keys and the list up to its end are
+    /// public. A list of `services/NAME` is meant for the keys below that, and would silently lack them.
     pub(crate) fn of_keys(range: &KeyRange) -> Self {
+        if let Some(key) = range.single_key() {
+            return Self::of_key(key);
+        }
         let begins_in_folder = match range.start.strip_prefix(PUBLIC_FOLDER.as_bytes()) {
             Some(b"" | b"/") => true,
             Some(_) | None => is_public_key(&range.start),
         };
-        let ends_in_folder =
-            || range.end.is_some() && range.end <= KeyRange::prefix(PUBLIC_FOLDER.into()).end;
-        if begins_in_folder && ends_in_folder() { Self::Discovery } else { Self::Governed }
+        let ends_with_folder = || {
+            [PUBLIC_FOLDER.into(), format!("{PUBLIC_FOLDER}/").into()]
+                .map(|prefix| KeyRange::prefix(prefix).end)
+                .contains(&range.end)
+        };
+        if begins_in_folder && ends_with_folder() { Self::Discovery } else { Self::Governed }
     }
 
     /// Secrecy of the events that touch some topics.
