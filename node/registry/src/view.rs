@@ -108,9 +108,7 @@ impl View {
     }
 
     fn note_future_refusal<Q: Query>(&self, query: &Q, interest: &[Topic]) {
-        if query.secrecy() == Secrecy::Governed {
-            self.access.note_future_reads(&self.state, (&self.cx).into(), interest);
-        }
+        self.access.note_future_reads(&self.state, (&self.cx).into(), query, interest);
     }
 
     /// Answers a query without the value, to see if there is something new.

@@ -44,13 +44,18 @@ fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen(
             site.must(server, "spine kv put app/color blue");
             site.stop(server);
             upgrade(&mut site, server);
-            site.start(server, &format!("spine serve --data-dir /var/lib/spine {option}"));
+            site.start(
+                server,
+                &format!("spine serve --data-dir /var/lib/spine --etcd-addr 127.0.0.1:2379 {option}"),
+            );
             site.until_logged(server, "· ready");
             // Lookups will stay public, unlike the defaults of a service.
             site.must(server, "curl -f localhost:8500/v1/discovery-chain/web");
             site.must(server, "curl --interface 127.0.0.2 127.0.0.1:8500/v1/config/service-defaults/web");
             site.must(server, read);
-            site.must(server, "curl localhost:8500/v1/kv/app/size");
+            // The key `app/size`, by etcd's API.
+            let range = r#"curl -f localhost:2379/v3/kv/range -d '{"key": "YXBwL3NpemU="}'"#;
+            site.must(server, range);
             site.must(server, command);
             let is_chosen = (option, command) != choices[0];
             if is_chosen {

@@ -3,9 +3,12 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use parking_lot::Mutex;
-use spine_core::{State, Topic, access::Need};
+use spine_core::{
+    Query, State, Topic,
+    access::{Mode, Need, Reader, Secrecy},
+};
 
-use super::{AccessControl, Sender, principal};
+use super::{AccessControl, Sender, principal, reading::NO_ROWS};
 use crate::limits::{FUTURE_NEEDS_MAX, FUTURE_REFUSALS_MAX};
 
 /// First needs that each reader lacks, by the reader's description.
@@ -25,14 +28,23 @@ impl AccessControl {
     }
 
     /// Notes the sender of a query with this interest, if it will be refused.
-    pub(crate) fn note_future_reads(&self, state: &State, sender: Sender<'_>, interest: &[Topic]) {
-        // Many lookups wait for these two topics, although they show nothing private.
+    pub(crate) fn note_future_reads<Q: Query>(
+        &self,
+        state: &State,
+        sender: Sender<'_>,
+        query: &Q,
+        interest: &[Topic],
+    ) {
+        if query.secrecy() != Secrecy::Governed || !state.awaits_public_discovery() {
+            return;
+        }
+        let holder = self.holders.find(state, sender);
+        let reader = Reader::new(Mode::All, principal(&holder).ok().map(|principal| &*principal.rules));
+        let refused = query.ask_as(&NO_ROWS, &reader).err();
+        // Lists leave rows out instead. Many lookups wait for these two topics, although they show nothing private.
         let is_exact = |topic: &&Topic| !matches!(topic, Topic::All | Topic::ConfigEntries);
-        self.note_future_needs(
-            state,
-            sender,
-            interest.iter().filter(is_exact).filter_map(Topic::private_need),
-        );
+        let listed = interest.iter().filter(is_exact).filter_map(Topic::private_need);
+        self.note_future_needs(state, sender, refused.into_iter().chain(listed));
     }
 
     /// Notes the sender of a request with these needs, if it will be refused. Public discovery meets none of them.

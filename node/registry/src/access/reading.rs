@@ -17,6 +17,8 @@ use super::{AccessControl, Sender, allows_any, holder::Holder, principal};
 use crate::registry::{Context, Error};
 
 static ANONYMOUS_ID: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
+/// State in which a query costs nothing, and is refused only for what it asks.
+pub(super) static NO_ROWS: LazyLock<State> = LazyLock::new(State::new);
 
 impl AccessControl {
     /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read
@@ -156,9 +158,7 @@ impl ReadRights<'_> {
         query: &dyn Query<Value = V>,
         state: &State,
     ) -> Result<(), Error> {
-        static EMPTY: LazyLock<State> = LazyLock::new(State::new);
-
-        match query.ask_as(&EMPTY, &self.reader()) {
+        match query.ask_as(&NO_ROWS, &self.reader()) {
             Ok(_) => Ok(()),
             Err(need) => self.enforce(state, &[need]),
         }

@@ -50,7 +50,10 @@ pub(super) fn corrections(facts: &ClusterFacts) -> Vec<Finding> {
     let newest = facts.reached().map(|(_, reached)| reached.answer.rules).max();
     let rules = newest.unwrap_or(RULES_KNOWN);
     let mut waiting = upgrade::corrections(rules, RULES_KNOWN);
-    waiting.extend(super::future_refusals(facts).map(|_| upgrade::KEYS_NEED_A_RIGHT));
+    let closes_keys = super::future_refusals(facts).is_some();
+    if closes_keys {
+        waiting.insert(0, upgrade::KEYS_NEED_A_RIGHT);
+    }
     if waiting.is_empty() {
         return Vec::new();
     }
@@ -62,7 +65,9 @@ pub(super) fn corrections(facts: &ClusterFacts) -> Vec<Finding> {
             "rules {rules} are in force; these corrections need rules {RULES_KNOWN}: {}",
             waiting.join(", ")
         ),
-        if all_know_them {
+        if all_know_them && closes_keys {
+            "give a credential to each reader that `spine upgrade status` names, then run `spine upgrade finalize`"
+        } else if all_know_them {
             "run `spine upgrade finalize`; after that there is no way back to the earlier release"
         } else {
             "upgrade all servers, then run `spine upgrade finalize`"
