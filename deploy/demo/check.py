@@ -3,8 +3,6 @@
     python3 deploy/demo/check.py URL-OF-THE-METRICS
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import urllib.request

@@ -4,8 +4,6 @@
 unavailable, requests for it get status 503. Requests for other kiosks are not affected.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

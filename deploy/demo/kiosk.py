@@ -4,8 +4,6 @@ It repeats its registration every 10 s. It deregisters itself when it is stopped
 to its TTL check, and the registry removes it after 30 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -37,8 +37,8 @@ READY_WITHIN = 180.0
 STOPPED_WITHIN = 20.0
 
 
-# Oldest version of Python for the packages in requirements.txt.
-PYTHON = (3, 11)
+# Oldest version of Python for `hms_spine`. An older one must still load this file and mesh.py, to report that.
+PYTHON = (3, 15)
 
 
 class Trouble(Exception):

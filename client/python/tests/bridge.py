@@ -3,19 +3,15 @@
 An event loop runs in a thread of its own. Each call is passed to it, and blocks until the result is there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from hms_spine import BreakerPolicy, Entry, Instance, SpineError, aio
 from hms_spine.aio.serving import Serving as AioServing
 from hms_spine.breaker import BREAKER
-
-T = TypeVar("T")
 
 
 class Loop:
@@ -26,12 +22,12 @@ class Loop:
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine. Returns its result, or raises its exception."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     @contextmanager
-    def within(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
+    def within[T](self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
         """Converts an asynchronous context manager to an ordinary one."""
         entered = self.run(_await(manager.__aenter__()))
         try:
@@ -42,7 +38,7 @@ class Loop:
         else:
             self.run(_await(manager.__aexit__(None, None, None)))
 
-    def each(self, items: AsyncIterator[T]) -> Iterator[T]:
+    def each[T](self, items: AsyncIterator[T]) -> Iterator[T]:
         """Converts an endless asynchronous iterator to an ordinary one."""
         while True:
             yield self.run(_await(items.__anext__()))
@@ -174,7 +170,7 @@ class Resolver:
     def close(self) -> None:
         self._loop.run(self._resolver.close())
 
-    def __enter__(self) -> Resolver:
+    def __enter__(self) -> Self:
         self._loop.run(self._resolver.__aenter__())
         return self
 

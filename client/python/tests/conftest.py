@@ -1,14 +1,11 @@
 """Fixtures: an in-memory registry, and a `Spine` connected to it, once for threads and once for asyncio."""
 
-from __future__ import annotations
-
 import gc
 import os
 import random
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Union
 
 import pytest
 
@@ -19,7 +16,7 @@ from .registry import Registry
 from .wait import until
 
 #: Client for threads, or the one for asyncio with blocking calls. Both have the same methods.
-AnySpine = Union[hms_spine.Spine, bridge.Spine]
+AnySpine = hms_spine.Spine | bridge.Spine
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """Python programs in processes of their own, which a test talks to by lines."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

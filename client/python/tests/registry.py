@@ -1,7 +1,5 @@
 """In-memory registry for the tests, with only those routes that `hms_spine` uses."""
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl

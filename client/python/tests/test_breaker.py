@@ -1,7 +1,5 @@
 """Tests of the circuit breaker of one instance, with a simulated clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from hms_spine.breaker import Breaker, BreakerPolicy

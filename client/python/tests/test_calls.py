@@ -1,7 +1,5 @@
 """Tests of calls to a service by its name, through httpx and requests, and of what counts for a circuit breaker."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading
@@ -225,7 +223,7 @@ def test_a_timeout_around_a_call_block_counts(registry: Registry) -> None:
                 has_begun = asyncio.Event()
                 hanging = asyncio.ensure_future(hang(has_begun))
                 await has_begun.wait()
-                with pytest.raises(asyncio.TimeoutError):
+                with pytest.raises(TimeoutError):
                     await asyncio.wait_for(hanging, 0.1)
             with pytest.raises(CircuitOpen):
                 await photo.lookup()
@@ -244,7 +242,7 @@ def test_calls_that_are_cancelled_together_count_once(registry: Registry) -> Non
                     await asyncio.Event().wait()
 
             await photo.lookup()
-            with pytest.raises(asyncio.TimeoutError):
+            with pytest.raises(TimeoutError):
                 await asyncio.wait_for(asyncio.gather(call(), call(), call()), 0.2)
             assert await photo.lookup() == "http://localhost:8001"
 

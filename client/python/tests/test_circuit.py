@@ -1,7 +1,5 @@
 """Tests of `CircuitOpen`: the conditions that raise it, and its exact text."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests of the credential: where the token comes from, and what happens if it is refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of the examples, which run as separate processes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

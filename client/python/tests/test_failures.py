@@ -1,7 +1,5 @@
 """Tests of writes that are refused, or whose response is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

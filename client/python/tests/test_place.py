@@ -1,7 +1,5 @@
 """Tests of the time for which a holder believes in its lock. No sockets, no clock."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

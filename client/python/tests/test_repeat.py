@@ -1,7 +1,5 @@
 """Tests of the requests of one repeat, with responses in an order that a real race seldom has."""
 
-from __future__ import annotations
-
 import json
 
 from hms_spine import operations

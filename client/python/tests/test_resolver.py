@@ -1,10 +1,7 @@
 """Tests of both kinds of `Resolver`, with an in-memory registry."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
-from typing import Union
 
 import pytest
 
@@ -16,7 +13,7 @@ from .conftest import AnySpine
 from .registry import Registry
 from .wait import gives, until
 
-AnyResolver = Union[hms_spine.Resolver, bridge.Resolver]
+AnyResolver = hms_spine.Resolver | bridge.Resolver
 
 URL = "http://localhost:8002"
 OTHER = "http://localhost:8004"

@@ -1,7 +1,5 @@
 """Tests of the methods for secrets."""
 
-from __future__ import annotations
-
 import traceback
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the known instances of a service: choice, circuit breakers, and updates from the registry. No sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Tests of both kinds of `Spine.serving`, which keeps an instance registered while a block runs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

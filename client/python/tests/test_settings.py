@@ -1,7 +1,5 @@
 """Tests of the sources of a client's settings, and of their precedence."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

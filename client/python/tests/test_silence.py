@@ -1,7 +1,5 @@
 """Tests of servers that hang or have no leader, and of what the client logs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -1,7 +1,5 @@
 """Tests of the public methods of `Spine`, with an in-memory registry."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 

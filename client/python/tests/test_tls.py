@@ -1,7 +1,5 @@
 """Tests of `https` URLs. The certificates are made with the program `openssl`."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of the transport: order of the servers, errors if none can answer, and unusual or invalid responses."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess
@@ -9,6 +7,7 @@ import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
+from typing import Self
 
 import pytest
 
@@ -161,7 +160,7 @@ class Once:
             connection.recv(64 * 1024)
             connection.sendall(self._sent)
 
-    def __enter__(self) -> Once:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

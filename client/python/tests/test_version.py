@@ -1,7 +1,5 @@
 """Tests of matching versions. The cases are the same as in `proto/src/version.rs`."""
 
-from __future__ import annotations
-
 import pytest
 
 from hms_spine.version import will_do

@@ -1,7 +1,5 @@
 """Tests of the blocking queries of a resolver, and of the pauses between them. No sockets, no clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from hms_spine import SpineError

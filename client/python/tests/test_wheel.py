@@ -1,7 +1,5 @@
 """Tests of the wheel: it can be built, and the package installed from it works and has types, without the sources."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

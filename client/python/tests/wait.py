@@ -1,7 +1,5 @@
 """Functions that wait for a condition, with a deadline. The tests use them instead of fixed pauses."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@
     holder.py FILE postgres HOST PORT   acts by committing rows, while that database takes them
 """
 
-from __future__ import annotations
-
 import math
 import signal
 import sys

@@ -5,8 +5,6 @@ without a pause, and the weights change meanwhile. Prints one JSON document: the
 version for each step, the total number of calls, and the failures.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Calls to a service by its name: the rules that the transports for httpx and requests share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Steps that keep a `Service` up to date, without I/O. Both resolvers take them, in a thread or in a task."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace

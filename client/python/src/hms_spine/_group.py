@@ -12,8 +12,6 @@ These are locks of `fcntl`, because the kernel ends them with their process, and
 loses them when it closes any descriptor of the file, so it opens each file once.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Messages through `logging`. A failure that lasts is logged once, and so is its end."""
 
-from __future__ import annotations
-
 import logging
 
 #: Logger of the package. Without a handler of the program, Python prints its warnings to standard error.

@@ -1,14 +1,12 @@
 """Idle connections to the registry's servers, for both transports."""
 
-from __future__ import annotations
-
 import os
 import select
 import ssl
 import time
 import weakref
 from collections import deque
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from .servers import Server
 from .tls import TlsFiles
@@ -30,15 +28,12 @@ class Connection(Protocol):
         """Closes its socket, and sends nothing."""
 
 
-_C = TypeVar("_C", bound=Connection)
-
-
-class Pool(Generic[_C]):
+class Pool[C: Connection]:
     """Idle connections and the TLS context of one process. May be shared by threads, and needs no lock."""
 
     def __init__(self) -> None:
         """Creates an empty pool. Its connections are closed when it is dropped."""
-        self._idle: dict[Server, deque[tuple[_C, ssl.SSLContext | None, float]]] = {}
+        self._idle: dict[Server, deque[tuple[C, ssl.SSLContext | None, float]]] = {}
         self._tls: tuple[object, ssl.SSLContext] | None = None
         # At the exit, `serving` and locks still need the connections.
         weakref.finalize(self, _close_all, self._idle).atexit = False
@@ -52,7 +47,7 @@ class Pool(Generic[_C]):
             known = self._tls = (version, server.tls.context())
         return known[1]
 
-    def take(self, server: Server, tls: ssl.SSLContext | None) -> _C | None:
+    def take(self, server: Server, tls: ssl.SSLContext | None) -> C | None:
         """Returns an idle connection that was made with this context, if one is still open."""
         while True:
             try:
@@ -63,7 +58,7 @@ class Pool(Generic[_C]):
                 return connection
             connection.close()
 
-    def give_back(self, server: Server, tls: ssl.SSLContext | None, connection: _C) -> None:
+    def give_back(self, server: Server, tls: ssl.SSLContext | None, connection: C) -> None:
         """Keeps a connection whose response was read to its end."""
         idle = self._idle.setdefault(server, deque())
         if len(idle) < _IDLE_MAX:
@@ -72,7 +67,7 @@ class Pool(Generic[_C]):
             connection.close()
 
 
-def _close_all(idle: dict[Server, deque[tuple[_C, ssl.SSLContext | None, float]]]) -> None:
+def _close_all[C: Connection](idle: dict[Server, deque[tuple[C, ssl.SSLContext | None, float]]]) -> None:
     for connections in idle.values():
         for connection, _, _ in connections:
             connection.close()

@@ -4,26 +4,21 @@ uWSGI forks without Python's hooks, and gevent replaces locks and sockets only a
 `os.register_at_fork`: a child makes its values when it first needs them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-_T = TypeVar("_T")
 
 
-class PerProcess(Generic[_T]):
+class PerProcess[T]:
     """Value that is made anew in each process. May be shared by threads."""
 
-    def __init__(self, make: Callable[[], _T]) -> None:
+    def __init__(self, make: Callable[[], T]) -> None:
         """Creates no value yet. Two threads may both call `make`, so it must start nothing."""
         self._make = make
-        self._values: dict[int, _T] = {}
+        self._values: dict[int, T] = {}
         # Never dropped, because their finalizers could act on the parent's connections and event loop.
-        self._inherited: list[_T | None] = []
+        self._inherited: list[T | None] = []
 
-    def get(self) -> _T:
+    def get(self) -> T:
         """Returns the value of this process."""
         pid = os.getpid()
         if pid not in self._values:
@@ -33,6 +28,6 @@ class PerProcess(Generic[_T]):
             self._values.setdefault(pid, self._make())
         return self._values[pid]
 
-    def peek(self) -> _T | None:
+    def peek(self) -> T | None:
         """Returns the value of this process, if it has made one."""
         return self._values.get(os.getpid())

@@ -4,8 +4,6 @@ Each query contains the index of the last response. The registry responds as soo
 always open, so a change arrives without delay.
 """
 
-from __future__ import annotations
-
 import random
 
 from .message import Answer, Request

@@ -1,7 +1,5 @@
 """Handler of SIGTERM that runs a function first, and then does what the process did before."""
 
-from __future__ import annotations
-
 import _thread
 import os
 import re

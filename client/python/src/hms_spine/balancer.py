@@ -1,7 +1,5 @@
 """Choice of the instance that gets the next call. Pure except for the random choice."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -13,8 +13,6 @@ A half-open breaker allows one call at a time: the probe. If a probe has no resu
 lost, and the next call becomes the probe. Pure: the caller passes the current time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -4,8 +4,6 @@
 context of the command line is never used, so that a test doesn't reach the cluster that its developer operates.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

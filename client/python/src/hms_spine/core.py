@@ -1,7 +1,5 @@
 """`Spine`: the client that registers and looks up services, and uses keys, locks and secrets."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """Credential that a client sends: a token, or a file that holds one."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass

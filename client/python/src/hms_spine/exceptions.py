@@ -11,8 +11,6 @@
 - Any other `SpineError`: the registry refused the request, or its response is invalid. The text contains the reason.
 """
 
-from __future__ import annotations
-
 
 class SpineError(Exception):
     """Base class of all exceptions about the registry and its services."""

@@ -6,11 +6,9 @@ client.get("http://identity/login")
 ```
 """
 
-from __future__ import annotations
-
 import urllib.request
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Self
 
 import httpx
 
@@ -20,8 +18,6 @@ from .aio import Spine as _AsyncSpine
 from .breaker import BREAKER as _BREAKER
 from .breaker import BreakerPolicy as _BreakerPolicy
 from .core import Spine as _Spine
-
-_T = TypeVar("_T")
 
 _ERRORS = _calls.Errors(
     is_failure=lambda error: (
@@ -86,7 +82,7 @@ class AsyncTransport(httpx.AsyncBaseTransport):
                 return _as_of_service(response, request, attempt)
         raise AssertionError("the attempts end with an exception")
 
-    async def __aenter__(self) -> AsyncTransport:  # noqa: PYI034, because Python 3.9 has no `Self`
+    async def __aenter__(self) -> Self:
         # So the services are known before an outage.
         for resolver in self._resolvers.values():
             await resolver.__aenter__()
@@ -100,17 +96,17 @@ class AsyncTransport(httpx.AsyncBaseTransport):
             await transport.aclose()
 
 
-class _Routes(Generic[_T]):
+class _Routes[T]:
     """Transports of httpx in one process. A client with a transport of its own ignores the environment's proxies."""
 
-    def __init__(self, make: Callable[..., _T], options: dict[str, Any]) -> None:
+    def __init__(self, make: Callable[..., T], options: dict[str, Any]) -> None:
         self._make = make
         self._options = options
         self._proxies = urllib.request.getproxies() if options.get("trust_env", True) else {}
-        self._by_proxy: dict[object, _T] = {}
+        self._by_proxy: dict[object, T] = {}
         self.direct = make(**{**options, "proxy": None})
 
-    def to_host(self, url: httpx.URL) -> _T:
+    def to_host(self, url: httpx.URL) -> T:
         """Returns the transport for a host that is no service."""
         proxy = self._options.get("proxy") or self._proxy_of_environment(url)
         if proxy is None:
@@ -119,7 +115,7 @@ class _Routes(Generic[_T]):
             self._by_proxy[proxy] = self._make(**{**self._options, "proxy": proxy})
         return self._by_proxy[proxy]
 
-    def all(self) -> list[_T]:
+    def all(self) -> list[T]:
         return [self.direct, *self._by_proxy.values()]
 
     def _proxy_of_environment(self, url: httpx.URL) -> str | None:

@@ -3,8 +3,6 @@
 The JSON field names of registrations and of health responses occur only in this module.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,18 +1,16 @@
 """Operations on keys, and watches of them."""
 
-from __future__ import annotations
-
 import base64
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Generic
+from typing import Any
 from urllib.parse import quote
 
 from ._log import TroubleLog as _TroubleLog
 from ._queries import Queries
 from .exceptions import Conflict, Hidden, SpineError, Unavailable
-from .message import Answer, Operation, Request, T
+from .message import Answer, Operation, Request
 
 
 @dataclass(frozen=True)
@@ -64,7 +62,7 @@ def delete(key: str, expected: int | None = None) -> Operation[None]:
     _check_guard((yield Request("DELETE", path(key), _guard(expected))), key, expected)
 
 
-class KeyWatch(Generic[T]):
+class KeyWatch[T]:
     """Progress in following a key, or the keys with a prefix."""
 
     def __init__(self, request: Request, decode: Callable[[Answer], T]) -> None:

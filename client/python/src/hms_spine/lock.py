@@ -1,7 +1,5 @@
 """`Lock`: holds a lock of the registry while a `with` block runs."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ request that fails raises its `SpineError` at the `yield`. The same operations r
 each rule is written only once.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field, replace
@@ -110,7 +108,7 @@ class Answer:
         return self
 
 
-def _changing(operation: Operation[T], **changes: Any) -> Operation[T]:
+def _changing[R](operation: Operation[R], **changes: Any) -> Operation[R]:
     """Returns the same operation, with these fields replaced in each of its requests."""
     try:
         request = next(operation)
@@ -122,7 +120,7 @@ def _changing(operation: Operation[T], **changes: Any) -> Operation[T]:
             else:
                 request = operation.send(answer)
     except StopIteration as end:
-        result: T = end.value
+        result: R = end.value
         return result
     finally:
         operation.close()

@@ -6,8 +6,6 @@ as a copy. `lookup` asks the catalog. It falls back to a key without the mark, w
 a marked one only if the token may not see the catalog.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

@@ -9,8 +9,6 @@ place holds the lock. `spine lock` and the Rust client use the same keys, so all
 - A holder renews its session and watches its key side by side, so that neither waits for the other.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

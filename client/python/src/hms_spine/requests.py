@@ -7,8 +7,6 @@ session.get("http://identity/login", timeout=5)
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import urlsplit

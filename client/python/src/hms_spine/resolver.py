@@ -1,7 +1,5 @@
 """`Resolver`: a cache of the instances of one service, which a thread keeps up to date."""
 
-from __future__ import annotations
-
 import threading
 import time
 import weakref
@@ -9,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from types import TracebackType
+from typing import Self
 
 from . import split
 from ._follow import REFRESH_TIME_MAX as _REFRESH_TIME_MAX
@@ -87,7 +86,7 @@ class Resolver:
             follower.stop()
             follower.join()
 
-    def __enter__(self) -> Resolver:
+    def __enter__(self) -> Self:
         if not self._is_closed:
             self._followers.get().start()
         return self

@@ -1,7 +1,5 @@
 """Operations on secrets: encrypted values with numbered versions."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 from urllib.parse import quote

@@ -1,8 +1,5 @@
 """Servers of a cluster: their addresses, and the order in which they are asked."""
 
-from __future__ import annotations
-
-import asyncio
 import http.client
 import re
 import socket
@@ -41,8 +38,6 @@ _SILENT_AFTER = 1.0
 _SILENCE_LASTS = 10.0
 # Longest wait of a blocking query if there are several servers. Only its end shows that its server hangs.
 _WAIT_MAX = 3.0
-
-_TIMEOUTS = (TimeoutError, socket.timeout, asyncio.TimeoutError)
 
 
 @dataclass(frozen=True)
@@ -198,7 +193,7 @@ class Round:
         """Records that this server didn't respond."""
         self._failures.append(f"{server.url}: {_describe(server, error)}")
         self._may_be_applied |= not isinstance(error, _ERRORS_BEFORE_SENDING)
-        if isinstance(error, _TIMEOUTS):
+        if isinstance(error, TimeoutError):
             self._timed_out.add(server)
             self._servers._silent_until[server] = time.monotonic() + _SILENCE_LASTS
 

@@ -3,8 +3,6 @@
 Pure except for a lock. The I/O is in `Resolver`, which exists for threads and for asyncio.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """`Serving`: keeps an instance registered while a `with` block runs."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading
@@ -11,6 +9,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import replace
 from types import TracebackType
+from typing import Self
 
 from . import operations
 from ._group import Group as _Group
@@ -87,7 +86,7 @@ class Serving:
         if member := self._end():
             wait([member.left], _STOP_TIME_MAX)
 
-    def __enter__(self) -> Serving:
+    def __enter__(self) -> Self:
         self.start()
         return self
 

@@ -1,7 +1,5 @@
 """Settings of a client. Each comes from the first of these that has it: argument, variable, context, default."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Splits that give each version of a service a share of its lookups, as `spine rollout` makes them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Small text files that people write: tokens and contexts."""
 
-from __future__ import annotations
-
 import codecs
 import os
 

@@ -1,7 +1,5 @@
 """Certificates for `https` URLs."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from dataclasses import dataclass

@@ -7,8 +7,6 @@
 - No proxy: the settings in the environment are ignored, because the registry is reached directly.
 """
 
-from __future__ import annotations
-
 # The first resolution of a name would import it. A fork during that import would leave the child without it for ever.
 import encodings.idna  # noqa: F401
 import http.client

@@ -1,7 +1,5 @@
 """Comparison of a service's version with the requested one, by the same rules as in the registry."""
 
-from __future__ import annotations
-
 
 def will_do(version: str, wanted: str) -> bool:
     """Returns true if `version` matches the requested version `wanted`.

@@ -1,7 +1,5 @@
 """Blocking queries that follow a service. Pure: the caller sends them, and passes the current time."""
 
-from __future__ import annotations
-
 from . import split
 from ._queries import WAIT as WAIT
 from ._queries import Queries as Queries

@@ -1,7 +1,5 @@
 """Cluster of `spine init` with three servers and one agent, on free ports."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

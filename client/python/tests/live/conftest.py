@@ -1,7 +1,5 @@
 """Fixtures with real servers. The variable `SPINE_BIN` names their program."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests with a cluster of `spine init`: its context, its certificate, and the wrong ones of its ports."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ By default two recipes get some of the events. `SPINE_SEEDS=1,2` runs all recipe
 With `-s`, each run prints its figures.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """Test of the Python example in docs/getting-started.md."""
 
-from __future__ import annotations
-
 import re
 import threading
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests of keys and their watches."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of locks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

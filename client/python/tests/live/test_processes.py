@@ -1,7 +1,5 @@
 """Tests of instances with several processes, of signals, and of forks."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests of tokens that lack a right."""
 
-from __future__ import annotations
-
 import pytest
 
 from hms_spine import Forbidden, Hidden, NotFound

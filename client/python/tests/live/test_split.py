@@ -1,7 +1,5 @@
 """Tests of splits that hold for lookups."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tests of access control."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

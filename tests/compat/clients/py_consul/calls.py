@@ -1,7 +1,5 @@
 """Finds the calls of the client that no test makes. A call is a public method of a class in `consul.api`."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading

@@ -4,8 +4,6 @@ The arguments are the server's address and a suite: `open`, `acl`, `cluster` wit
 with a management token. After the report, a line `unused NAME` names each call of the client that wasn't made.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests of the endpoints for operators."""
 
-from __future__ import annotations
-
 import json
 import threading
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests that run with both `python-consul` and `py-consul`: the common part of their interfaces."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Functions for the tests of both Python clients: the report, and checks that wait for the server."""
 
-from __future__ import annotations
-
 import threading
 import time
 import traceback

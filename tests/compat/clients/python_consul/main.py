@@ -1,7 +1,5 @@
 """Tests the unmodified client `python-consul` with a server. The only argument is the server's address."""
 
-from __future__ import annotations
-
 import sys
 
 from consul import Consul

@@ -1,7 +1,5 @@
 """Parts that the checks of the Python libraries share. tests/tests/etcd_compat/program.rs describes their output."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,19 +1,14 @@
 """Checks of the library `aetcd`."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io
 from collections.abc import AsyncIterable, Awaitable
 from contextlib import suppress
-from typing import TypeVar
 
 import aetcd
 from common import CLIENT_URLS, FAILOVER_KEYS, SERVERS, TIMEOUT, enable_auth, equal, run, write_through_failover
 from report import eventually, raises
-
-T = TypeVar("T")
 
 loop = asyncio.new_event_loop()
 asyncio.set_event_loop(loop)
@@ -22,12 +17,12 @@ leader = aetcd.Client(*SERVERS[0])
 ops = client.transactions
 
 
-def wait(call: Awaitable[T]) -> T:
+def wait[T](call: Awaitable[T]) -> T:
     """Runs the event loop until a call has ended."""
     return loop.run_until_complete(asyncio.wait_for(call, TIMEOUT))
 
 
-def take(stream: AsyncIterable[T], count: int) -> list[T]:
+def take[T](stream: AsyncIterable[T], count: int) -> list[T]:
     """Receives items until there are `count`, or until the stream or its connection ends."""
     items: list[T] = []
     iterator = aiter(stream)

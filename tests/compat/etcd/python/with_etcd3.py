@@ -1,7 +1,5 @@
 """Checks of the library `etcd3`."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

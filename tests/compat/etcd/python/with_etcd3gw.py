@@ -1,7 +1,5 @@
 """Checks of the library `etcd3gw`, which uses the JSON gateway."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from itertools import islice

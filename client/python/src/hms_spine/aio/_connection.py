@@ -4,18 +4,13 @@ asyncio's streams end with their loop, and act on it when they are closed. A pla
 `asyncio.run` to the next, and be dropped in a forked process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from ..servers import Server
-
-_T = TypeVar("_T")
 
 _READ_BYTES = 64 * 1024
 
@@ -78,7 +73,7 @@ class Connection:
         """Closes the socket."""
         self._socket.close()
 
-    async def _with_tls(self, step: Callable[[], _T]) -> _T:
+    async def _with_tls[T](self, step: Callable[[], T]) -> T:
         """Repeats a step of TLS until it has the bytes that it needs, and sends those that it makes."""
         loop = asyncio.get_running_loop()
         while True:

@@ -1,7 +1,5 @@
 """`Spine` for asyncio."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager
 

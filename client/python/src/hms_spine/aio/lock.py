@@ -1,7 +1,5 @@
 """`Lock` for asyncio: holds a lock of the registry while an `async with` block runs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,13 +1,12 @@
 """`Resolver` for asyncio: a cache of the instances of one service, which a task keeps up to date."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from types import TracebackType
+from typing import Self
 
 from .. import split
 from .._follow import REFRESH_TIME_MAX as _REFRESH_TIME_MAX
@@ -83,7 +82,7 @@ class Resolver:
             with suppress(asyncio.CancelledError):
                 await follower.task
 
-    async def __aenter__(self) -> Resolver:
+    async def __aenter__(self) -> Self:
         self._running_follower()
         return self
 
@@ -123,7 +122,6 @@ class _Follower:
     """Task that keeps a service up to date, and an event that is set after its first response or error."""
 
     def __init__(self, transport: Transport, service: Service, datacenter: str | None) -> None:
-        # Both are created in the event loop that runs them, because Python 3.9 binds an event to a loop at once.
         self.has_result = asyncio.Event()
         self.task = asyncio.get_running_loop().create_task(self._run(transport, service, datacenter))
 

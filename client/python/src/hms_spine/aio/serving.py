@@ -1,12 +1,10 @@
 """`Serving` for asyncio: keeps an instance registered while an `async with` block runs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 
 from .. import serving as _threaded
 from ..instance import Registration
@@ -34,7 +32,7 @@ class Serving:
         """Creates the context manager. Called by `Spine.serving`."""
         self._serving = _threaded.Serving(_ThreadedTransport(transport._servers, transport._credential), registration)
 
-    async def __aenter__(self) -> Serving:
+    async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
         member = self._serving._begin(lambda: _is_running(loop))
         try:
