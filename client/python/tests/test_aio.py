@@ -1,7 +1,5 @@
 """Tests of the client for asyncio alone: cancellation, many resolvers in one thread, and several event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
@@ -127,5 +125,22 @@ def test_a_call_can_be_cancelled_at_every_step() -> None:
             await asyncio.wait([call])
             assert call.cancelled() == is_running, steps
         server.close()
+
+    asyncio.run(main())
+
+
+def test_a_response_that_arrives_while_the_loop_is_blocked_is_no_timeout() -> None:
+    """The server has answered in time, so it mustn't count as silent."""
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+        writer.close()
+        threading.Event().wait(1.1)
+
+    async def main() -> None:
+        async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+            spine = aio.Spine(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout=1.0)
+            assert await spine.get("key") is None
 
     asyncio.run(main())

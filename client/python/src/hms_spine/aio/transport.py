@@ -3,15 +3,13 @@
 `hms_spine.transport` contains the limits, and the reasons for using no HTTP package.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import io
 import re
 import socket
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from typing import cast
 
 from .. import transport as bounds
@@ -66,7 +64,7 @@ class Transport:
         for attempt in attempts._attempts(request):
             try:
                 response = await self._send(attempt, attempts, headers)
-            except (OSError, http.client.HTTPException, asyncio.TimeoutError) as error:
+            except (OSError, http.client.HTTPException) as error:
                 attempts.failed(attempt.server, error)
                 continue
             if answer := attempts._settle(attempt, response):
@@ -95,29 +93,28 @@ class Transport:
 
         if not attempt.request.needs_new_connection and (kept := pool.take(server, tls)) is not None:
             try:
-                return await _within(attempt.timeout, exchange(kept))
+                async with _timeout(attempt.timeout):
+                    return await exchange(kept)
             except _CLOSED:
                 attempts._was_closed()
-        opening = _Connection.open(server, tls)
-        new = await _within(min(CONNECT_TIMEOUT, attempt.patience), opening, discard=_Connection.close)
-        return await _within(attempt.timeout, exchange(new))
+        async with _timeout(min(CONNECT_TIMEOUT, attempt.patience)):
+            new = await _Connection.open(server, tls)
+        async with _timeout(attempt.timeout):
+            return await exchange(new)
 
 
-async def _within(seconds: float, work: Awaitable[T], discard: Callable[[T], None] = lambda _: None) -> T:
-    """Like `asyncio.wait_for`, which before Python 3.12 ignores a cancellation that arrives together with the result.
+@asynccontextmanager
+async def _timeout(seconds: float) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, but one turn of the event loop later.
 
-    `discard` gets such a result.
+    A program may block its loop beyond the timeout. In that turn, the task reads a response that has arrived meanwhile.
     """
-    task = asyncio.ensure_future(work)
-    try:
-        await asyncio.wait([task], timeout=seconds)
-    except asyncio.CancelledError:
-        if not task.cancel() and task.exception() is None:
-            discard(task.result())
-        raise
-    if task.cancel():
-        raise asyncio.TimeoutError
-    return task.result()
+    async with asyncio.timeout(None) as timeout:
+        timer = asyncio.get_running_loop().call_later(seconds, timeout.reschedule, 0)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 def _encode(server: Server, request: Request, common: Mapping[str, str]) -> bytes:
