@@ -1,6 +1,6 @@
 module spine/compat/consul_template
 
-go 1.25
+go 1.27
 
 tool github.com/hashicorp/consul-template
 

@@ -232,7 +232,7 @@ func aclLogin(c *api.Client) {
 		Name:        "ci",
 		Type:        "jwt",
 		MaxTokenTTL: time.Hour,
-		Config: map[string]interface{}{
+		Config: map[string]any{
 			"JWTValidationPubKeys": []string{key},
 			"BoundIssuer":          "ci",
 			"ClaimMappings":        map[string]string{"Team": "team"},

@@ -140,7 +140,7 @@ func checkHTTP(c *api.Client) {
 func checkRegister(c *api.Client) {
 	register(c, &api.AgentServiceRegistration{Name: "checked"})
 	extra := &api.AgentCheckRegistration{
-		ID: "extra-1", Name: "extra", ServiceID: "checked", AgentServiceCheck: api.AgentServiceCheck{TTL: "1h"},
+		ID: "extra-1", Name: "extra", ServiceID: "checked", TTL: "1h",
 	}
 	must(c.Agent().CheckRegister(extra))
 	equal(state(c, "checked"), api.HealthCritical)

@@ -49,13 +49,16 @@ func unsupportedEnterprise(c *api.Client) {
 	refused(errorOf(c.Census().Utilization(&api.UtilizationBundleRequest{}, nil)), never)
 }
 
-// unsupportedOthers calls the endpoints for gossip, cluster peering and Consul's internals.
+// unsupportedOthers calls the endpoints for gossip, feature gates, cluster peering and Consul's internals.
 func unsupportedOthers(c *api.Client) {
 	ctx := context.Background()
 	refused(c.Operator().KeyringInstall("a", nil), never)
 	refused(c.Operator().KeyringUse("a", nil), never)
 	refused(c.Operator().KeyringRemove("a", nil), never)
 	refused(errorOf(c.Operator().KeyringList(nil)), never)
+	refused(errorOf(c.Operator().FeatureGateList(nil)), never)
+	refused(errorOf(c.Operator().FeatureGateGet("a", nil)), never)
+	refused(errorOf(c.Operator().FeatureGateSet("a", true, 0, nil)), never)
 	refused(errorOf(c.Peerings().GenerateToken(ctx, api.PeeringGenerateTokenRequest{PeerName: "a"}, nil)), never)
 	refused(errorOf(c.Peerings().Establish(ctx, api.PeeringEstablishRequest{PeerName: "a"}, nil)), never)
 	refused(errorOf(c.Peerings().Delete(ctx, "a", nil)), never)
