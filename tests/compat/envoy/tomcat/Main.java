@@ -24,7 +24,7 @@ public class Main {
                 response.getOutputStream().write(body);
             }
         });
-        context.addServletMappingDecoded("/*", "paths");
+        context.addServletMapping("/*", "paths");
         tomcat.start();
         tomcat.getServer().await();
     }

@@ -1,4 +1,4 @@
-<!-- Generators of Java's stubs, and the libraries that the stubs need. The versions are those of jetcd. -->
+<!-- Generators of Java's stubs, and the libraries that the stubs need. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>spine.test</groupId>
@@ -6,7 +6,9 @@
   <version>0</version>
   <packaging>pom</packaging>
   <properties>
-    <grpc>1.82.0</grpc>
+    <maven.compiler.release>25</maven.compiler.release>
+    <grpc>1.86.0</grpc>
+    <protobuf>4.37.1</protobuf>
     <platform>linux-x86_64</platform>
   </properties>
   <profiles>
@@ -26,7 +28,7 @@
     <dependency>
       <groupId>com.google.protobuf</groupId>
       <artifactId>protoc</artifactId>
-      <version>3.25.8</version>
+      <version>${protobuf}</version>
       <type>exe</type>
       <classifier>${platform}</classifier>
     </dependency>
@@ -47,12 +49,33 @@
       <artifactId>grpc-stub</artifactId>
       <version>${grpc}</version>
     </dependency>
+    <!-- The stubs need a runtime that is as new as protoc. gRPC brings an older one. -->
+    <dependency>
+      <groupId>com.google.protobuf</groupId>
+      <artifactId>protobuf-java</artifactId>
+      <version>${protobuf}</version>
+    </dependency>
   </dependencies>
   <build>
     <plugins>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>2.8</version>
+        <version>3.11.0</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <executions>
+          <execution>
+            <goals><goal>enforce</goal></goals>
+            <configuration>
+              <rules>
+                <requireJavaVersion><version>25</version></requireJavaVersion>
+                <requireMavenVersion><version>3.10</version></requireMavenVersion>
+              </rules>
+            </configuration>
+          </execution>
+        </executions>
       </plugin>
     </plugins>
   </build>
