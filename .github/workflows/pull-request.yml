@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
 
@@ -32,19 +32,23 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
 
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
 
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-python@v7
         with:
-          go-version: stable
+          python-version: "3.15"
+
+      - uses: actions/setup-go@v7
+        with:
+          go-version: "1.27"
           cache: false
 
       - name: Install micromamba, which installs the linters
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
 
       - run: cargo x lint

@@ -23,7 +23,7 @@ jobs:
           - architecture: aarch64
             runner: ubuntu-24.04-arm
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
 
@@ -39,13 +39,17 @@ jobs:
             exit 1
           fi
 
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.15"
+
       - uses: azure/setup-helm@v5
         with:
           version: v4.2.0
 
       - run: cargo x release
 
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: spine-${{ matrix.architecture }}
           path: target/dist/
