@@ -342,16 +342,23 @@ fn a_diff_compares_no_secret_that_is_hidden_from_its_credential() {
         let keys = json!({"Remote": {"URI": "https://me:hunter22@127.0.0.1:1/"}});
         let entries = json!([
             {"Kind": "inline-certificate", "Name": "shop", "Certificate": "BEGIN PRIVATE KEY\nhunter22\n",
-             "Value": "BEGIN PRIVATE KEY\nhunter23\n"},
+             "PrivateKey": "BEGIN PRIVATE KEY\nhunter23\n"},
             {"Kind": "jwt-provider", "Name": "shop", "Issuer": issuer, "JSONWebKeySet": keys},
         ]);
         site.write("entries.json", entries.to_string());
     };
+    let misspelt = json!({"Kind": "inline-certificate", "Name": "shop", "PrivatKey": "hunter23"});
+    site.write("entries.json", misspelt.to_string());
+    let refused = site.spine("apply -f ./entries.json --diff");
+    assert!(
+        refused.contains(r#"invalid config key "PrivatKey""#) && !refused.contains("hunter"),
+        "{refused}"
+    );
     write("a");
     let diff = site.spine("apply -f ./entries.json --diff");
     assert!(diff.contains("+ Certificate = (hidden)") && !diff.contains("hunter"), "{diff}");
     let done = site.spine("apply -f ./entries.json");
-    let warning = "inline-certificate shop: these fields have no effect in Spine: Certificate, Value\n";
+    let warning = "inline-certificate shop: these fields have no effect in Spine: Certificate, PrivateKey\n";
     assert!(done.ends_with(warning) && !done.contains("hunter"), "{done}");
     let same = "0 to create, 0 to change, 0 to remove, 2 unchanged\n";
     assert_eq!(site.spine("apply -f ./entries.json --diff"), same);

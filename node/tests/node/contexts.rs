@@ -91,7 +91,7 @@ fn while_a_development_server_runs_no_command_writes_through_the_current_context
         "kv delete a --prefix",
         "service register photo",
         "app photo --out photo.token",
-        "lock job true",
+        "lock job -- true",
     ] {
         user.fails(line, 2, &format!("add `{for_dev}` for the development server, or `--context prod`"));
     }

@@ -14,14 +14,14 @@ const SHOW_THEIR_EFFECT: &str = "apply, auth-method delete, auth-method write, a
     delete, binding-rule write, ca retire, config delete, config write, governance mode, grant revoke, identity \
     revoke, intention delete, intention write, kv restore, link export, link remove, maint write, policy delete, \
     policy write, role delete, role write, rotate, service deregister, split, sync remove, token delete, token \
-    write";
+    write, upgrade finalize";
 /// Commands that take `--yes`, but end only what they name. `kv delete` asks only before it deletes every key.
 const NEED_NO_PREVIEW: &str = "kv delete, query delete, query write, secret delete";
 /// Commands that end or replace only what they name, or that have a safeguard of their own.
 const END_WHAT_THEY_NAME: &str = "audit keep, ca rotate, ca set, context remove, governance refuse-grants-before, \
     governance replace-root, health limit, health release, invite revoke, kv compact, kv import, kv put, lease \
     revoke, leave, logout, members remove, mirror confirm, mirror cutover, mirror end, recover, rollout, seal \
-    rotate, service heartbeat, service register, service update, tls rotate, upgrade finalize";
+    rotate, service heartbeat, service register, service update, tls rotate";
 /// Commands that only read, add or renew, or that only write new files.
 const TAKE_NOTHING_AWAY: &str = "app, audit, audit verify, auth-method list, auth-method show, authority add, \
     authority list, binding-rule list, binding-rule show, ca roots, ca status, can, completion, config list, config \

@@ -39,7 +39,7 @@ fn an_upgrade_closes_the_keys_only_where_nobody_chose_the_mode() {
     let (all, writes) = ("governance settings mode=all", "governance settings mode=writes");
     let cases: [(&str, &[&str], &str); 6] = [
         ("writes", &[], "all --keep-discovery"),
-        ("writes", &["governance settings grants-from=5s"], "all --keep-discovery"),
+        ("writes", &["governance settings mode=writes grants-from=5"], "all --keep-discovery"),
         ("writes", &[all, writes], "writes"),
         ("open", &[writes], "writes"),
         ("open", &[], "open"),
