@@ -6,8 +6,6 @@ use crate::install;
 
 /// Commands that succeed if a package is there, and the name of the package.
 const NEEDED: &[(&[&str], &str)] = &[
-    (&["npm", "--version"], "npm"),
-    (&["go", "version"], "golang-go"),
     // Virtual environments for Python packages.
     (&["python3", "-c", "import ensurepip, venv"], "python3-venv"),
     // Disables fdatasync in the proof that a power-cut test can fail.
@@ -46,11 +44,9 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["chromium", "--version"], "chromium"),
     // Old registry of the mirror.
     (&["etcd", "--version"], "etcd-server"),
-    // Clients of etcd's API: etcdctl, jetcd, the build of the crate `etcd-client`, and the database under
+    // Clients of etcd's API: etcdctl, the build of the crate `etcd-client`, and the database under
     // Patroni.
     (&["etcdctl", "version"], "etcd-client"),
-    (&["javac", "-version"], "default-jdk-headless"),
-    (&["mvn", "--version"], "maven"),
     (&["protoc", "--version"], "protobuf-compiler"),
     (&["ls", "/usr/include/google/protobuf/struct.proto"], "libprotobuf-dev"),
     (&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb"], "postgresql"),

@@ -27,6 +27,8 @@ const TABLE: &[(&str, Absence)] = &[
     ("/v1/namespaces", Absence::Never("namespaces")),
     ("/v1/operator/area", Absence::Never("network areas")),
     ("/v1/operator/audit-hash", Absence::Never("Consul's audit log")),
+    ("/v1/operator/feature", Absence::Never("feature gates")),
+    ("/v1/operator/features", Absence::Never("feature gates")),
     ("/v1/operator/keyring", Absence::Never("gossip keys")),
     ("/v1/operator/license", Absence::Never("licences")),
     ("/v1/operator/segment", Absence::Never("network segments")),
