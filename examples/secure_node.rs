@@ -10,8 +10,6 @@
 //! others join it. Each keeps its data in the directory of its name, and the same command starts it again.
 //! Each registers an instance of the service `shop`, and prints the keys that clients write below `orders/`.
 
-#![expect(clippy::print_stdout, reason = "an example")]
-
 use std::{error::Error, fs::File, io::Write, os::unix::fs::OpenOptionsExt, path::Path, time::Duration};
 
 use spine_node::{

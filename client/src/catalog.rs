@@ -115,7 +115,7 @@ impl Catalog {
     pub async fn nodes_where(&self, filter: &str) -> Result<Vec<v1::Node>> {
         let mut all: Vec<v1::Node> = Vec::new();
         loop {
-            let after = all.last().map(|node| node.name.clone()).unwrap_or_default();
+            let after = all.last().map_or_default(|node| node.name.clone());
             let consistency = self.0.consistency();
             let request = v1::ListNodesRequest {
                 limit: 0,
@@ -144,7 +144,7 @@ impl Catalog {
     pub async fn services_where(&self, filter: &str) -> Result<Vec<v1::ServiceSummary>> {
         let mut all: Vec<v1::ServiceSummary> = Vec::new();
         loop {
-            let after = all.last().map(|service| service.name.clone()).unwrap_or_default();
+            let after = all.last().map_or_default(|service| service.name.clone());
             let consistency = self.0.consistency();
             let request = v1::ListServicesRequest {
                 limit: 0,
@@ -217,7 +217,7 @@ impl Catalog {
                 node: node.to_owned(),
                 filter: filter.to_owned(),
                 limit: 0,
-                after: last.map(|service| service.id.clone()).unwrap_or_default(),
+                after: last.map_or_default(|service| service.id.clone()),
                 consistency: self.0.consistency(),
                 datacenter: String::new(),
             };

@@ -196,7 +196,7 @@ impl Leases {
         let mut leases: Vec<v1::LeaseInfo> = Vec::new();
         loop {
             let request = v1::LeaseListRequest {
-                after: leases.last().map(|last| last.id.clone()).unwrap_or_default(),
+                after: leases.last().map_or_default(|last| last.id.clone()),
                 consistency: self.0.consistency(),
                 ..v1::LeaseListRequest::default()
             };

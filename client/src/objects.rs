@@ -86,7 +86,7 @@ impl Objects {
     pub async fn list(&self, kind: ObjectKind) -> Result<Vec<v1::Object>> {
         let mut all: Vec<v1::Object> = Vec::new();
         loop {
-            let after = all.last().map(|last| last.id.clone()).unwrap_or_default();
+            let after = all.last().map_or_default(|last| last.id.clone());
             let request = v1::ListObjectsRequest { kind: kind.into(), after };
             let page = self.0.pool.call(Kind::Read, request).await?;
             all.extend(page.objects);

@@ -117,7 +117,7 @@ impl Compare {
 
     /// The key is locked by this lease. `None`: the key isn't locked.
     pub fn lock<M>(key: impl IntoBytes<M>, lease: Option<LeaseId>) -> Self {
-        let id = lease.map(Bytes::from).unwrap_or_default();
+        let id = lease.map_or_default(Bytes::from);
         Self::key(key, v1::Relation::Equal, Operand::Lock(id))
     }
 

@@ -1,5 +1,5 @@
 # From the root of the repository: docker build --file deploy/container/Dockerfile --tag spine .
-FROM docker.io/library/rust:1.95-slim AS build
+FROM docker.io/library/rust:1.100-slim AS build
 # The build runs benchmarks to record a profile, and one of them needs `ss`.
 RUN apt-get update && apt-get install --yes --no-install-recommends iproute2
 WORKDIR /src

@@ -1,5 +1,5 @@
 # Two images for compose.yaml, from the root of the repository: the registry, and what the Python programs need.
-FROM rust:1.95-slim AS build
+FROM rust:1.100-slim AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked --bin spine
@@ -9,7 +9,7 @@ COPY --from=build /src/target/release/spine /usr/local/bin/spine
 USER nobody
 ENTRYPOINT ["spine"]
 
-FROM python:3.13-slim AS python
+FROM python:3.15-slim AS python
 WORKDIR /demo
 COPY deploy/demo/requirements.txt .
 RUN pip install --no-cache-dir --no-deps --requirement requirements.txt

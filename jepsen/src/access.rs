@@ -42,7 +42,7 @@ impl Access {
         let mut roots = RootCertStore::empty();
         let root = CertificateDer::from_pem_slice(&pem).map_err(io::Error::other)?;
         roots.add(root).map_err(io::Error::other)?;
-        let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        let tls = ClientConfig::builder_with_provider(crate::client::crypto_provider().into())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_root_certificates(roots)

@@ -94,7 +94,7 @@ pub fn java_class_path(name: &str, client: &Path) -> PathBuf {
         fs::copy(&pom, directory.join("pom.xml")).expect("a description can be copied");
         must(
             Command::new("mvn")
-                .args(["--batch-mode", "--quiet", "dependency:copy-dependencies"])
+                .args(["--batch-mode", "--quiet", "validate", "dependency:copy-dependencies"])
                 .current_dir(directory),
         );
     });
@@ -168,7 +168,7 @@ pub fn installed(name: &str, made_from: &[&Path], tool: &str, fill: impl FnOnce(
     for file in made_from {
         digest.update(fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display())));
     }
-    let key = &format!("{:x}", digest.finalize())[..16];
+    let key = &hex::encode(digest.finalize())[..16];
     let directory = cache::installed(&format!("{name}-{key}"), |directory| {
         fill(directory);
         Ok(())

@@ -1,7 +1,5 @@
 //! Commands in Markdown pages, run in a shell, and their output compared with the page.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{
     io::{BufRead, BufReader, Write},
     path::Path,

@@ -21,7 +21,7 @@ pub fn builder() -> ClientBuilder {
 /// Installs the TLS provider of this process. Without one reqwest panics, even for plain HTTP.
 pub fn install_tls_provider() {
     // An error means that one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = spine_net::crypto_provider().install_default();
 }
 
 /// Response to `GET url`; `None` if there is none.

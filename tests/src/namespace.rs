@@ -1,8 +1,6 @@
 //! Tests in PID, mount and network namespaces of their own. There the ports of the tutorials are free,
 //! `/etc/hosts` can be replaced, and every process ends with the test.
 
-#![expect(clippy::print_stdout, reason = "the output of the inner run is this run's")]
-
 use std::{fs, path::Path, process::Command};
 
 use spine_testbed::{namespace, process};

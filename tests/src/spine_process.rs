@@ -133,11 +133,7 @@ pub fn example(name: &str) -> PathBuf {
 
 /// Builds these targets in the profile of the test, and returns the directory of that profile.
 fn build(targets: &[&str]) -> PathBuf {
-    let test = std::env::current_exe().expect("a test knows its own path");
-    let profile = test
-        .ancestors()
-        .find(|directory| directory.join("deps").is_dir())
-        .expect("cargo puts tests below PROFILE/deps");
+    let profile = crate::cargo::profile().expect("cargo has built this test");
     let mut cargo = crate::cargo::cargo();
     cargo.args(["build", "--workspace"]).args(targets);
     // Each other profile has a directory of its own name.
@@ -146,7 +142,7 @@ fn build(targets: &[&str]) -> PathBuf {
     }
     let built = cargo.status().expect("cargo starts");
     assert!(built.success(), "cargo build {targets:?} has failed: {built}");
-    profile.to_owned()
+    profile
 }
 
 /// Ports for servers under test. They are below those that the system gives to outgoing connections, and to

@@ -38,7 +38,7 @@ impl Tutorial {
     pub fn blocks(self) -> Blocks {
         let path = directory().join(self.file);
         let bytes = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let found = format!("{:x}", Sha256::digest(&bytes));
+        let found = hex::encode(Sha256::digest(&bytes));
         assert_eq!(found, self.sha256, "{} is not the original text", path.display());
         let text = String::from_utf8(bytes).expect("the tutorials are UTF-8");
         Blocks(fenced(&text))

@@ -97,6 +97,6 @@ impl Follower {
         };
         let split = self.client.mesh.get_split(&self.service).await?;
         self.watch = Some(watch);
-        Ok(split.as_ref().map(VersionShares::of).unwrap_or_default())
+        Ok(split.as_ref().map_or_default(VersionShares::of))
     }
 }

@@ -166,11 +166,7 @@ impl fmt::Display for HoldersReport {
             }
             write!(f, "| `{}` | {} |", name(&row.fault), row.contest)?;
             for target in self.columns.keys() {
-                write!(
-                    f,
-                    " {} |",
-                    cells.get(target).map(|runs| cell(row.measure, runs)).unwrap_or_default()
-                )?;
+                write!(f, " {} |", cells.get(target).map_or_default(|runs| cell(row.measure, runs)))?;
             }
             writeln!(f)?;
         }

@@ -161,10 +161,16 @@ impl Call {
     }
 }
 
+/// Cryptography of the clients' TLS.
+#[expect(deprecated, reason = "the servers have no post-quantum key exchange either")]
+pub(crate) fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Returns the builder of a client for plain HTTP that uses no proxy.
 pub(crate) fn http_builder() -> reqwest::ClientBuilder {
     // Without a provider reqwest panics, even for plain HTTP. An error means that one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crypto_provider().install_default();
     // A run creates hundreds of clients. Each would read all certificates of the system, and delay the
     // faults.
     reqwest::Client::builder().no_proxy().tls_certs_only([])

@@ -45,7 +45,7 @@ impl Consul {
                 Ok(written(true, Some(decode::<SecretVersion>(StatusCode::OK, &body)?.version)))
             }
             SecretAction::Get { version, stale, .. } => {
-                let version = version.map(|number| format!("&version={number}")).unwrap_or_default();
+                let version = version.map_or_default(|number| format!("&version={number}"));
                 let path = format!("{path}?{}{version}", mode(*stale));
                 let (status, _, body) = send(self.request(Method::GET, &path)).await?;
                 if status == StatusCode::NOT_FOUND {

@@ -88,7 +88,7 @@ fn transacted(transaction: &Transaction, answer: &TxnResponse) -> Result<Respons
         match (step, &result.result) {
             (Step::Read { .. }, Some(txn_result::Result::Read(rows))) => {
                 let row = rows.kvs.first();
-                lists.push(row.map(|row| list_of(&text(&row.value))).unwrap_or_default());
+                lists.push(row.map_or_default(|row| list_of(&text(&row.value))));
             }
             (Step::Append { .. }, Some(txn_result::Result::Put(_))) => {}
             _ => return Err(odd()),

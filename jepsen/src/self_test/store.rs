@@ -93,7 +93,7 @@ impl Store {
 
     fn list(&self, key: &str) -> Vec<u64> {
         let row = self.rows.get(key);
-        row.map(|row| list_of(&row.value)).unwrap_or_default()
+        row.map_or_default(|row| list_of(&row.value))
     }
 
     fn put(&mut self, key: &str, value: &str) -> Response {

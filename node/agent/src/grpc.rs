@@ -189,7 +189,7 @@ impl Connection {
             "/spine.v1.Health/UpdateCheck" => self.handle(request, Call::update_check).await,
             "/spine.v1.Mesh/RegisterSidecar" => self.handle(request, Call::register_sidecar).await,
             LIST_MEMBERS if would_stray && self.has_called_host.load(Ordering::Relaxed) => {
-                let agent = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+                let agent = request.uri().authority().map_or_default(ToString::to_string);
                 self.handle(request, |call, message| members_behind(agent, call, message)).await
             }
             "/spine.v1.Queries/ExecuteQuery" => {

@@ -126,7 +126,7 @@ fn knows(directory: &IdentityDirectory, fingerprint: Fingerprint) -> Result<bool
         let known = PemFile::new("--data-dir", file).authorities();
         known.iter().flat_map(|known| &known.roots).any(|ca| {
             let key = ca.subject_public_key_info.last_chunk::<PUBLIC_KEY_BYTES>();
-            key.is_some_and(|key| format!("{:x}", Sha256::digest(key)) == wanted)
+            key.is_some_and(|key| hex::encode(Sha256::digest(key)) == wanted)
         })
     };
     Ok(first.as_ref() == Some(&wanted) || is_in(&directory.ca_file()) || is_in(&directory.certificate_file()))

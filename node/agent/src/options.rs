@@ -331,7 +331,7 @@ impl Options {
             scripts: self.enable_local_script_checks.then_some(lease),
         });
         // The start reports an error of the files.
-        let of_files = files.read_at_start().map(|definitions| definitions.settings).unwrap_or_default();
+        let of_files = files.read_at_start().map_or_default(|definitions| definitions.settings);
         let credentials = self.credentials(&of_files);
         let join = Join::read(&self.join, self.invitation_file.as_deref(), &data_dir)?;
         if self.setup_only && join.invitation.is_none() && join.enrolled.is_none() {

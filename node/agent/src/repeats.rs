@@ -233,5 +233,5 @@ impl Host {
 }
 
 fn credential_of(token: Option<&Token>) -> ProgramCredential {
-    token.map(Token::for_renewal).unwrap_or_default()
+    token.map_or_default(Token::for_renewal)
 }

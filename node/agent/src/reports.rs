@@ -136,7 +136,7 @@ impl CheckResults {
         let output_at = before.map_or(now + OUTPUT_REPORT_INTERVAL, |before| before.output_at);
         let reported = before.and_then(|before| before.reported.clone());
         let has_new_output = before.is_some_and(|before| before.result.output != result.output);
-        let attempts = before.map(|before| before.attempts).unwrap_or_default();
+        let attempts = before.map_or_default(|before| before.attempts);
         entries.insert(
             id,
             Entry { result, is_sent, quiet_until, output_at, reported, age: Age::Known, attempts },

@@ -81,7 +81,7 @@ impl fmt::Debug for Token {
 
 impl TokenHash {
     pub(super) fn of(token: Option<&Token>) -> Self {
-        Self(format!("{:x}", Sha256::digest(token.map_or("", |token| &token.0))).into())
+        Self(hex::encode(Sha256::digest(token.map_or("", |token| &token.0))).into())
     }
 }
 

@@ -115,7 +115,7 @@ async fn keys_and_folders(client: &Client, prefix: &str) -> Result<Vec<String>, 
         names.dedup();
         let Some(next) = page.next else { break };
         let folder = names.last().filter(|name| name.ends_with('/') && *name != prefix);
-        from = folder.map(|folder| end_of(folder)).unwrap_or_default().max(next.into());
+        from = folder.map_or_default(|folder| end_of(folder)).max(next.into());
     }
     Ok(names)
 }

@@ -176,7 +176,7 @@ fn key(node: &str, id: &str) -> Result<InstanceKey, Failure> {
 /// Client for ports of this machine. It uses no proxy, and trusts no certificate.
 fn local_http_client() -> reqwest::ClientBuilder {
     // This fails if the process has a provider already, which works as well.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = spine_net::crypto_provider().install_default();
     reqwest::Client::builder().no_proxy().tls_certs_only([]).redirect(reqwest::redirect::Policy::none())
 }
 

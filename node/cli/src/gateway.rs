@@ -125,8 +125,7 @@ impl Gateway {
             Some(_) => client.mesh.get_config("jwt-provider", name).await?,
             None => None,
         };
-        let [old, old_provider] =
-            [&stored, &stored_provider].map(|it| it.as_ref().map(content).unwrap_or_default());
+        let [old, old_provider] = [&stored, &stored_provider].map(|it| it.as_ref().map_or_default(content));
         if let Some(provider) = &mut provider {
             provider["Audiences"] = self.audiences(&old_provider)?.into();
         }

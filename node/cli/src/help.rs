@@ -119,7 +119,7 @@ fn without_settings(command: Command) -> Command {
 /// Adds a section behind the options, and before the notes and examples.
 fn with_section(command: Command, heading: &str, text: &str) -> Command {
     let header = *command.get_styles().get_header();
-    let rest = command.get_after_help().map(|text| format!("\n\n{}", text.ansi())).unwrap_or_default();
+    let rest = command.get_after_help().map_or_default(|text| format!("\n\n{}", text.ansi()));
     let text = print::wrap(text, WIDTH - 2).join("\n  ");
     command.after_help(format!("{header}{heading}:{header:#}\n  {text}{rest}"))
 }
@@ -153,7 +153,7 @@ fn with_examples(command: Command, examples: &[&str]) -> Command {
         return command;
     }
     let header = *command.get_styles().get_header();
-    let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+    let before = command.get_after_help().map_or_default(|text| format!("{text}\n\n"));
     command.after_help(format!("{before}{header}Examples:{header:#}\n  {}", examples.join("\n  ")))
 }
 
@@ -184,7 +184,7 @@ fn grouped_commands(program: &Command) -> String {
     for (heading, commands) in groups.chain([("Other", others)]).filter(|(_, found)| !found.is_empty()) {
         let _ = writeln!(text, "{header}{heading}:{header:#}");
         for command in commands {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = command.get_about().map_or_default(ToString::to_string);
             let about = print::wrap(&about, WIDTH - NAME_WIDTH).join(&format!("\n{:NAME_WIDTH$}", ""));
             let name = command.get_name();
             let blanks = NAME_WIDTH.saturating_sub(name.len() + 2);

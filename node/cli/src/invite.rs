@@ -165,8 +165,7 @@ impl Terms {
         };
         let Some(identity) = described.identity.filter(|identity| !identity.revoked) else { return Ok(()) };
         let token = client.objects().get(v1::ObjectKind::Token, &identity.token_accessor).await?;
-        let links =
-            token.as_ref().and_then(stored::<Token>).map(|token| token.object.policies).unwrap_or_default();
+        let links = token.as_ref().and_then(stored::<Token>).map_or_default(|token| token.object.policies);
         self.policies = links.into_iter().map(|link| link.name).collect();
         if self.policies.is_empty() {
             return Err(unknown());

@@ -191,7 +191,7 @@ impl Row for LeaseRow {
         vec![
             self.id.clone(),
             self.name.clone(),
-            self.ttl_ms.map(|ttl| ttl.to_string()).unwrap_or_default(),
+            self.ttl_ms.map_or_default(|ttl| ttl.to_string()),
             self.node.clone(),
             self.checks.join(","),
         ]

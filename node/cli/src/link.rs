@@ -152,7 +152,7 @@ impl Add {
                 names.join(", ")
             )?;
         }
-        let link = self.await_up(client, before.map(|link| link.problem).unwrap_or_default()).await?;
+        let link = self.await_up(client, before.map_or_default(|link| link.problem)).await?;
         Ok(print::rows(streams, format, &[LinkRow::from(link)])?)
     }
 

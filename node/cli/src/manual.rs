@@ -159,5 +159,5 @@ fn help(argument: &Arg) -> String {
 }
 
 fn plain(text: Option<&StyledStr>) -> String {
-    text.map(ToString::to_string).unwrap_or_default()
+    text.map_or_default(ToString::to_string)
 }

@@ -102,7 +102,7 @@ impl Rotate {
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
         let plan = self.recovery.plan(&self.connection, client, keys).await?;
-        let mut effects = plan.as_ref().map(|plan| plan.effects.clone()).unwrap_or_default();
+        let mut effects = plan.as_ref().map_or_default(|plan| plan.effects.clone());
         let invitations = client.identities().invitations().await?.into_iter();
         let open =
             invitations.filter(|it| it.role() == v1::IdentityRole::Server && crate::invite::is_open(it));
@@ -118,7 +118,7 @@ impl Rotate {
         let secret =
             self.founding_secret_file.as_deref().map(spine_server::setup::new_founding_secret).transpose()?;
         let mut request = v1::RotateKeysRequest {
-            founding_secret: secret.map(|secret| secret.expose()).unwrap_or_default(),
+            founding_secret: secret.map_or_default(|secret| secret.expose()),
             without_founding_secret: self.without_founding_secret,
             ..v1::RotateKeysRequest::default()
         };

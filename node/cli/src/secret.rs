@@ -228,7 +228,7 @@ impl Row for SecretRow {
         vec![
             self.name.clone(),
             self.version.to_string(),
-            self.versions.first().map(ToString::to_string).unwrap_or_default(),
+            self.versions.first().map_or_default(ToString::to_string),
             humantime::format_rfc3339_seconds(written).to_string(),
         ]
     }

@@ -128,7 +128,7 @@ impl Split {
         let known = client.catalog.services().await.unwrap_or_default();
         let distances = known.iter().map(|known| (strsim::osa_distance(service, &known.name), &known.name));
         let nearest = distances.min().filter(|(distance, _)| *distance <= MISSPELLING_DISTANCE_MAX);
-        let hint = nearest.map(|(_, name)| format!("; did you mean {name:?}?")).unwrap_or_default();
+        let hint = nearest.map_or_default(|(_, name)| format!("; did you mean {name:?}?"));
         Some(format!("no instance of the service {service:?} is registered{hint}"))
     }
 

@@ -63,7 +63,7 @@ fn print_text(streams: &mut Streams<'_>, validation: &Validation) -> io::Result<
         writeln!(streams.err, "warning: {warning}")?;
     }
     for DefinedItem { kind, id, file } in &validation.defined {
-        let file = file.as_ref().map(|file| format!(" ({file})")).unwrap_or_default();
+        let file = file.as_ref().map_or_default(|file| format!(" ({file})"));
         writeln!(streams.out, "{kind} {id}{file}")?;
     }
     if !validation.changes.is_empty() {

@@ -4,7 +4,7 @@ use biscuit_auth::format::{
     SerializedBiscuit,
     schema::{self, SignedBlock, public_key::Algorithm},
 };
-use biscuit_prost::Message;
+use prost::Message;
 use spine_core::access::Reason;
 
 use crate::{
@@ -47,7 +47,7 @@ impl Envelope {
 
     /// Checks the signatures of all blocks. The first one must be signed with `key`.
     pub(crate) fn is_signed_by(&self, key: PublicKey) -> bool {
-        key.decoded().is_some_and(|key| SerializedBiscuit::from_slice(&self.bytes, key).is_ok())
+        key.decoded().is_some_and(|key| <SerializedBiscuit>::from_slice(&self.bytes, key).is_ok())
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {

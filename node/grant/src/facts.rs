@@ -18,13 +18,14 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use biscuit_auth::{
+    PublicKey,
     builder::{BlockBuilder, Fact, Term},
     datalog::{self, SymbolTable},
     format::{convert::proto_block_to_token_block, schema},
 };
-use biscuit_prost::Message;
 use bytes::Bytes;
 use ipnet::IpNet;
+use prost::Message;
 use spine_core::{
     Dialect, WallTime,
     access::{Access, NamePattern, Resource, Rule, RuleSet},
@@ -58,11 +59,10 @@ impl BlockFacts {
     pub(crate) fn read(block: &[u8], symbols: &mut SymbolTable) -> Option<Self> {
         let block = schema::Block::decode(block).ok()?;
         // Refuses versions of the format that are newer than the crate.
-        let block = proto_block_to_token_block(&block, None).ok()?;
+        let block = proto_block_to_token_block::<PublicKey>(&block, None, Some(symbols), None).ok()?;
         if !(block.rules.is_empty() && block.checks.is_empty() && block.scopes.is_empty()) {
             return None;
         }
-        symbols.extend(&block.symbols).ok()?;
         let mut facts = Self::default();
         for fact in &block.facts {
             facts.add(&fact.predicate, symbols)?;

@@ -78,7 +78,7 @@ pub fn issue(grant: &NewGrant, key: &SigningKey) -> Result<GrantToken, IssueErro
     }
     let mut block = facts::block(&grant.restrictions)?;
     block.facts.extend(facts::origin(&grant.subject, grant.issued));
-    let signed = BiscuitBuilder::new().merge(block).root_key_id(key.public().id().0).build(key.pair());
+    let signed = BiscuitBuilder::new().merge(block).root_key_id(key.public().id().0).build(key.private());
     checked(signed.and_then(|signed| signed.to_vec()))
 }
 

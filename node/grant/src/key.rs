@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use biscuit_auth::{Algorithm, KeyPair, PrivateKey};
+use biscuit_auth::{Algorithm, PrivateKey};
 
 /// Signing key of an authority. It is a secret that no server has. `Debug` shows only the id of its public
 /// key.
-pub struct SigningKey(KeyPair);
+pub struct SigningKey(PrivateKey);
 
 /// Public key of an authority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,19 +32,19 @@ pub struct MalformedKey;
 impl SigningKey {
     /// Generates a key with the random numbers of the operating system.
     pub fn generate() -> Self {
-        Self(KeyPair::new_with_algorithm(Algorithm::Ed25519))
+        Self(PrivateKey::new_with_algorithm(Algorithm::Ed25519))
     }
 
     /// Parses a private key in PKCS #8 form. Other lines may stand before it, as in a recovery file.
     pub fn from_pem(text: &str) -> Result<Self, MalformedKey> {
         let text = text.find("-----BEGIN").map_or(text, |start| &text[start..]);
         let key = PrivateKey::from_pem_with_algorithm(text, Algorithm::Ed25519);
-        key.map(|key| Self(KeyPair::from(&key))).map_err(|_| MalformedKey)
+        key.map(Self).map_err(|_| MalformedKey)
     }
 
     /// Returns the private key in PKCS #8 form.
     pub fn to_pem(&self) -> String {
-        self.0.private().to_pem().expect("a valid key has a PEM text").to_string()
+        self.0.to_pem().expect("a valid key has a PEM text").to_string()
     }
 
     /// Returns the public key.
@@ -53,7 +53,7 @@ impl SigningKey {
         PublicKey(bytes.try_into().expect("an Ed25519 key has 32 bytes"))
     }
 
-    pub(crate) fn pair(&self) -> &KeyPair {
+    pub(crate) fn private(&self) -> &PrivateKey {
         &self.0
     }
 }

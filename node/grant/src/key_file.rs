@@ -83,7 +83,7 @@ impl SigningKey {
             .map_err(|source| KeyFileError::Unwritable { path: directory.to_owned(), source })?;
         let valid = "a valid key has a PEM text";
         write_new(&key, &self.to_pem(), 0o600)?;
-        write_new(&public, &self.pair().public().to_pem().expect(valid), 0o644)
+        write_new(&public, &self.private().public().to_pem().expect(valid), 0o644)
     }
 }
 

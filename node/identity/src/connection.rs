@@ -99,7 +99,7 @@ impl ServerCertVerifier for Trust {
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    crypto::ring::default_provider().signature_verification_algorithms
+    spine_net::crypto_provider().signature_verification_algorithms
 }
 
 /// Connects to the native API of a server at `HOST:PORT`.

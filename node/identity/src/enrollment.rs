@@ -155,7 +155,7 @@ pub(crate) async fn ask_own_cluster<F: Future<Output = Result<Response<v1::Enrol
         return Ok(response);
     }
     for (address, _) in &failures.foreign {
-        let vouchers = describe_unverified(address).await.map(|server| server.vouchers).unwrap_or_default();
+        let vouchers = describe_unverified(address).await.map_or_default(|server| server.vouchers);
         let now = WallTime(UnixTime::now().as_secs().saturating_mul(1_000));
         if let Some(ca) = lineage.vouched_ca(&vouchers, now) {
             return ask_any(std::slice::from_ref(address), &Trust::Pinned(ca), call).await;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use p256::{
     PublicKey, SecretKey,
-    elliptic_curve::{point::AffineCoordinates, sec1::ToEncodedPoint},
+    elliptic_curve::{point::AffineCoordinates, sec1::ToSec1Point},
 };
 use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -35,7 +35,7 @@ impl WrappingKey {
 
     /// Public key.
     pub fn public(&self) -> Vec<u8> {
-        self.0.public_key().to_encoded_point(false).as_bytes().to_vec()
+        self.0.public_key().to_sec1_point(false).as_bytes().to_vec()
     }
 
     /// Decrypts a key. `None` if it was wrapped for another one, or changed.

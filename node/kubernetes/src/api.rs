@@ -239,7 +239,7 @@ fn refusal(path: &str, status: StatusCode, body: &Value) -> Error {
 }
 
 fn failure(path: &str, error: &reqwest::Error) -> Error {
-    let server = error.url().map(|url| url.origin().ascii_serialization()).unwrap_or_default();
+    let server = error.url().map_or_default(|url| url.origin().ascii_serialization());
     unavailable(&format!("{server}{path}"), &cause_of(error))
 }
 

@@ -89,7 +89,7 @@ impl Importer {
     async fn follow(&self) {
         let mut pause = STREAM_PAUSE;
         let mut delay = stream::RemovalDelay::default();
-        for attempt in 0.. {
+        for attempt in 0..usize::MAX {
             let began = Instant::now();
             let end = stream::follow(self, attempt, &mut delay).await;
             tracing::debug!(link = %self.name, reason = end.reason, "the stream of a link has ended");

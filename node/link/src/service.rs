@@ -173,12 +173,8 @@ impl Links {
                     .any(|name| **name == *link || name.contains("${"))
         };
         let all = AllPreparedQueries.ask(&self.registry.hub().newest()).value;
-        let readable = self
-            .registry
-            .newest_view(cx)
-            .ask(&AllPreparedQueries)
-            .map(|answer| answer.value)
-            .unwrap_or_default();
+        let readable =
+            self.registry.newest_view(cx).ask(&AllPreparedQueries).map_or_default(|answer| answer.value);
         let name = |PreparedQuery { id, name, .. }: &PreparedQuery| {
             if name.is_empty() { id.to_string() } else { name.to_string() }
         };

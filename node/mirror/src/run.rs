@@ -93,7 +93,7 @@ async fn keep_running(
 ) -> Result<()> {
     let began = Instant::now();
     let status = client.admin.mirror().await?;
-    let before = status.as_ref().map(spine::record).unwrap_or_default();
+    let before = status.as_ref().map_or_default(spine::record);
     settings.prefixes.iter().flatten().try_for_each(|prefix| old.keys.check_prefix(prefix))?;
     let mut start = Start::new(&old.origin, settings, status.as_ref(), began)?;
     // A wrong address or credential must show before Spine begins to refuse writes.

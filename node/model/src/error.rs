@@ -101,7 +101,7 @@ impl Error {
 
     fn message(&self, path: &str, value: Option<&str>) -> String {
         let place = if path.is_empty() { String::new() } else { format!("{path}: ") };
-        let value = value.map(|value| format!(" {value}")).unwrap_or_default();
+        let value = value.map_or_default(|value| format!(" {value}"));
         match &self.kind {
             ErrorKind::Mismatch { found, expected } => format!("{place}{found}{value}, expected {expected}"),
             ErrorKind::Unknown { known, .. } => match names::meant(&cut(self.path.name()), known) {

@@ -26,5 +26,5 @@ pub use self::{
     guard::{Denied, Guard},
     open_files::{Descriptor, OpenFiles},
     socket::{Accepted, Listener, Net, OsNet, Stream, host_and_port, next_connection},
-    tls::{Authorities, ClientTls, UnusablePem, certified_key, explain_tls},
+    tls::{Authorities, ClientTls, UnusablePem, certified_key, crypto_provider, explain_tls},
 };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rustls::{
     ClientConfig, DEFAULT_VERSIONS, InconsistentKeys, SupportedProtocolVersion,
     client::{ResolvesClientCert, danger::ServerCertVerifier},
-    crypto::ring::default_provider,
+    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
@@ -19,6 +19,15 @@ use rustls::{
 use self::verify::AnyCertificate;
 pub use self::{explain::explain_tls, verify::Authorities};
 use crate::x509::SignedField;
+
+/// Cryptography of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange; node/decisions/0008-dependencies.md says why it stays"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 static ONLY_TLS13: [&SupportedProtocolVersion; 1] = [&TLS13];
 
@@ -70,7 +79,7 @@ impl ClientTls {
 
     /// Makes the configuration of a client that offers these protocols (ALPN).
     pub fn offering(self, protocols: &[&str]) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_protocol_versions(self.versions)
             .expect("ring has the ciphers of TLS 1.2 and 1.3")
             .dangerous()
@@ -89,7 +98,7 @@ pub fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<CertifiedKey, rustls::Error> {
-    let key = default_provider().key_provider.load_private_key(key)?;
+    let key = crypto_provider().key_provider.load_private_key(key)?;
     let certified = chain.first().and_then(|own| SignedField::PublicKeyInfo.of(own));
     let certified = certified.ok_or(rustls::CertificateError::BadEncoding)?;
     if key.public_key().is_some_and(|own| *own != *certified) {

@@ -60,7 +60,7 @@ impl Credential {
     /// Encodes a verified user.
     #[doc(hidden)]
     pub fn of_login(login: &UserLogin) -> Self {
-        let verified_at = login.verified_at.map(|at| at.to_string()).unwrap_or_default();
+        let verified_at = login.verified_at.map_or_default(|at| at.to_string());
         Self(format!("\n{verified_at}\n{}", login.user).into())
     }
 

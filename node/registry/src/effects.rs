@@ -130,7 +130,7 @@ impl Comparison<'_> {
             if new.as_ref() == Some(&old) || self.reader.ask(&entry).is_err() {
                 continue;
             }
-            let (name, kept) = (&old.content.name, new.map(|new| ports(&new.content)).unwrap_or_default());
+            let (name, kept) = (&old.content.name, new.map_or_default(|new| ports(&new.content)));
             closed.extend(
                 ports(&old.content)
                     .difference(&kept)

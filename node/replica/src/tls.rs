@@ -14,7 +14,7 @@ use std::{
 use rustls::{
     RootCertStore,
     client::WebPkiServerVerifier,
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{
         CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
         pem::{Error as PemError, PemObject},
@@ -299,5 +299,5 @@ impl PemFile {
 
 /// Cryptography of all TLS connections.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    Arc::new(spine_net::crypto_provider())
 }

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn get(url: &str) -> Result<(), String> {
     let url = url.parse::<Uri>().ok().filter(|url| url.scheme_str() == Some("http"));
     let (Some(server), Some(path)) =
-        url.map(Uri::into_parts).map(|url| (url.authority, url.path_and_query)).unwrap_or_default()
+        url.map(Uri::into_parts).map_or_default(|url| (url.authority, url.path_and_query))
     else {
         return Err("expected a URL such as http://127.0.0.1:8500/readyz".to_owned());
     };

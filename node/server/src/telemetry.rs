@@ -39,7 +39,7 @@ static RECENT: OnceLock<Recent> = OnceLock::new();
 
 /// Newest lines of this process's log, the oldest first. Empty if [`init_logging`] wasn't called.
 pub fn recent_lines() -> Vec<String> {
-    RECENT.get().map(Recent::lines).unwrap_or_default()
+    RECENT.get().map_or_default(Recent::lines)
 }
 
 /// Filter that is added to the level if `RUST_LOG` isn't set. openraft logs each election at level info, and

@@ -68,7 +68,7 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> toml::de::Error {
 fn with_nearest_key(message: &str) -> Option<String> {
     let (key, known) = message.strip_prefix("unknown field `")?.split_once("`, expected ")?;
     let nearest = nearest(key, known.split('`').skip(1).step_by(2)).filter(|_| key != "...");
-    let hint = nearest.map(|nearest| format!("; the nearest known key is `{nearest}`")).unwrap_or_default();
+    let hint = nearest.map_or_default(|nearest| format!("; the nearest known key is `{nearest}`"));
     Some(format!("unknown key `{key}`{hint}"))
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn run(RestoreArgs { restoring, mut setup }: RestoreArgs) -> Exit {
 fn content(backup: &OpenedBackup) -> String {
     let state = &backup.loaded.state;
     let last = state.audit().records(state.audit().newest()).next();
-    let last = last.map(|last| format!(", last changed at {}", last.record.wall)).unwrap_or_default();
+    let last = last.map_or_default(|last| format!(", last changed at {}", last.record.wall));
     format!("the cluster {} up to index {}{last}", backup.loaded.head.cluster, state.index())
 }
 

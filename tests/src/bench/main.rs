@@ -18,8 +18,6 @@
 //!
 //! `--quick` takes less time. `--smoke` only checks that everything works.
 
-#![expect(clippy::print_stdout, reason = "its figures are its output")]
-
 mod embedded;
 mod fleet;
 mod grants;

@@ -14,8 +14,6 @@
 //!
 //! Conditions for repeatable simulations: `node/decisions/0004`.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program whose output is its result")]
-
 mod audit;
 mod client;
 mod config;

@@ -407,9 +407,7 @@ impl SimServer {
 
     /// Requests checkpoints at random intervals. The log before a checkpoint is purged.
     async fn ask_for_checkpoints(&self, registry: Arc<dyn Registry>) -> Infallible {
-        let Some(every) = self.checkpoint_every else {
-            return std::future::pending().await;
-        };
+        let Some(every) = self.checkpoint_every else { std::future::pending().await };
         let rng = SharedRng::new(self.starts.get());
         loop {
             let share = rng.with(|rng| u32::try_from(1 + rng.below(8)).expect("below 9"));

@@ -73,7 +73,7 @@ impl fmt::Display for Report {
             self.steps,
             self.simulated.as_secs(),
             self.count,
-            self.life.map(|life| life.line()).unwrap_or_default(),
+            self.life.map_or_default(|life| life.line()),
             self.changes,
             self.revocations,
             &self.trace.digest[..16],

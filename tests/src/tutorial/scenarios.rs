@@ -1,8 +1,6 @@
 //! Steps of the tutorials, for a registry or an agent on `localhost:8500` that takes requests without a token.
 //! They need namespaces of their own. `tests/tests/tutorial.rs` lists their differences from the texts.
 
-#![expect(clippy::print_stderr, reason = "the times are part of a test's output")]
-
 use std::{
     fs,
     time::{Duration, Instant},

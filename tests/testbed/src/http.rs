@@ -113,7 +113,7 @@ impl Request<'_> {
     /// There was no response in time, or no valid HTTP response.
     pub fn send(self, mut stream: impl Read + Write) -> io::Result<Response> {
         let Self { server, method, path, token, body } = self;
-        let token = token.map(|token| format!("X-Consul-Token: {token}\r\n")).unwrap_or_default();
+        let token = token.map_or_default(|token| format!("X-Consul-Token: {token}\r\n"));
         // With HTTP 1.0 the server closes the connection at the end, and doesn't send the body in chunks.
         let length = body.len();
         let head =

@@ -220,7 +220,7 @@ impl Process {
 
     /// Standard error of all runs. It is empty unless it is [kept apart](Self::keep_errors_apart).
     pub fn error_output(&self) -> String {
-        self.error_log.as_deref().map(text_of).unwrap_or_default()
+        self.error_log.as_deref().map_or_default(text_of)
     }
 
     /// Last lines of the output.

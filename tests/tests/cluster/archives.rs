@@ -7,8 +7,6 @@
 //!
 //! [`clusters`] has the same for whole clusters.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 mod clusters;
 
 use std::{

@@ -1,8 +1,6 @@
 //! The client library over the native API, on registries in memory: numbered writes, resolvers, balanced
 //! channels, broken connections, holders of locks.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 mod balanced;
 mod broken;
 mod cancelled;

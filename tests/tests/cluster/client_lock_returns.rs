@@ -1,8 +1,6 @@
 //! `spine-client` gives up its place in a lock's queue, even if responses are late, and even if it takes the
 //! same lock again meanwhile.
 
-#![expect(clippy::unwrap_used, reason = "all of this is tests")]
-
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;

@@ -1,8 +1,6 @@
 //! Transactions, leases, locks and elections of `spine-client` against the native API, on a registry in
 //! memory whose time the test advances.
 
-#![expect(clippy::unwrap_used, reason = "all of this is tests")]
-
 use std::{sync::Arc, time::Duration};
 
 use spine_api::{

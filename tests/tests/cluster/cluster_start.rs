@@ -1,8 +1,6 @@
 //! Server processes that found a cluster, join one, return to it with other addresses, and leave it. They are
 //! refused if their data directory is empty, incomplete or outdated.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{fs, time::Duration};
 
 use spine_testbed::directory::copy_directory;

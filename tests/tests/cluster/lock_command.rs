@@ -1,7 +1,5 @@
 //! `spine lock` has ended its command, with the processes that it started, before the next holder begins.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{
     fs,
     net::SocketAddr,

@@ -1,7 +1,5 @@
 //! Three real servers with different limits of memory: the majority decides how far the state may grow.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::time::Duration;
 
 use spine_tests::{

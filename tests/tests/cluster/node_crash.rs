@@ -3,8 +3,6 @@
 //!
 //! `SPINE_CRASH_SEEDS=FROM..TO` runs other seeds than the few usual ones.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use spine_api::{AdminCommand, Context, Error, Registry};

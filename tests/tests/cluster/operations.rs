@@ -1,7 +1,5 @@
 //! Tools for operators, against real servers: `spine doctor`, `spine debug`, `spine lock`.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{
     fs,
     os::unix::fs::PermissionsExt,

@@ -1,8 +1,6 @@
 //! Three real servers with a small state quota. Writes become slow before they are refused, an operator sees
 //! the alarm everywhere, and deletes are accepted. Once these have freed enough, the alarm ends by itself.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::time::{Duration, Instant};
 
 use spine_client::{Client, Error, KeyRange};

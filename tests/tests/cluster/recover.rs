@@ -1,8 +1,6 @@
 //! Recovery of a cluster of three processes, two of which are lost for good. The third continues as a new
 //! cluster. The lost servers can return only as new members of that cluster.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{
     fs,
     time::{Duration, Instant},

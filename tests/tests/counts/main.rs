@@ -9,8 +9,6 @@
 //! - [`requests`]: the kinds of requests. [`connection`]: the client that sends them.
 //! - [`golden`]: the table, and its comparison with the file.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 mod cluster;
 mod connection;
 mod golden;

@@ -55,8 +55,8 @@ impl Command {
 impl Argument {
     /// Cell with the flag and its variable.
     pub(crate) fn names(&self) -> String {
-        let short = self.short.map(|short| format!("`-{short}`, ")).unwrap_or_default();
-        let variable = self.variable.as_ref().map(|name| format!("<br>`{name}`")).unwrap_or_default();
+        let short = self.short.map_or_default(|short| format!("`-{short}`, "));
+        let variable = self.variable.as_ref().map_or_default(|name| format!("<br>`{name}`"));
         format!("{short}`{}`{variable}", self.syntax)
     }
 

@@ -1,8 +1,6 @@
 //! Generator of the pages in `docs/reference`. Each test generates one page from the code, and fails if the
 //! file differs. With `UPDATE_GOLDENFILES=1` it rewrites the file.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
-
 mod commands;
 mod definition;
 mod errors;

@@ -92,10 +92,7 @@ fn words_of(grammar: &Source) -> BTreeMap<String, BTreeSet<String>> {
                     let mut made = commands_in(&tokens[at..=at.saturating_add(3).min(tokens.len() - 1)]);
                     if let TokenTree::Ident(function) = token {
                         made.extend(
-                            grammar
-                                .body(&function.to_string())
-                                .map(|body| commands_within(&body))
-                                .unwrap_or_default(),
+                            grammar.body(&function.to_string()).map_or_default(|body| commands_within(&body)),
                         );
                     } else if let TokenTree::Group(group) = token {
                         made.extend(commands_within(&group.stream()));

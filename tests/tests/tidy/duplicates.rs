@@ -8,48 +8,36 @@ use crate::metadata::Metadata;
 /// Known crates with several versions, and the reasons. Remove a line when its crate has a single version
 /// again.
 pub(crate) const KNOWN: &[&str] = &[
-    // sled 0.34 is pinned.
+    // sled 0.34 is pinned, and prometheus-client uses parking_lot 0.12.
+    "lock_api",
     "parking_lot",
     "parking_lot_core",
-    // p256 still uses sha2 0.10. The encryption of the CA's key and the backups to S3 use newer RustCrypto
-    // crates.
+    // openraft's quorum-set uses sha2 0.10.
     "block-buffer",
     "cpufeatures",
     "crypto-common",
     "digest",
+    "sha2",
     // ring, proptest and rand.
     "getrandom",
-    // openraft, turmoil, proptest and biscuit-auth use three generations of rand.
+    // Two generations of rand.
     "rand",
     "rand_core",
-    // Procedural macros, some with syn 2 and some with syn 3.
+    // Procedural macros and generators of code, some with syn 2 and some with syn 3.
+    "prettyplease",
     "syn",
     "synstructure",
     // Build time only: protox and prost-build.
     "hashbrown",
-    "itertools",
-    // biscuit-auth, which signs grants, uses older versions than the rest.
-    "der",
-    "pkcs8",
-    "prost",
-    "prost-derive",
-    "prost-types",
-    "rand_chacha",
-    "sha2",
-    "spki",
-    "thiserror",
-    "thiserror-impl",
     // The command line's tables, and errors of protox at build time.
     "unicode-width",
-    // The command line's progress bars, and the text comparison of goldenscript.
+    // The command line's progress bars and diffs, and the text comparison of goldenscript.
     "console",
-    // Dependencies that update at different times: reqwest, x509 parsing, proptest's bit sets.
+    "similar",
+    // Dependencies that update at different times: tonic, x509 parsing, proptest's bit sets.
     "base64",
     "bit-vec",
     "nom",
-    "toml_datetime",
-    "tower-http",
-    "winnow",
 ];
 
 /// Crates with several versions that are not listed, and listed ones with a single version.

@@ -6,8 +6,6 @@
 //! entry in a list of known exceptions is a violation as soon as it is no longer needed, so the lists can
 //! only shrink.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 mod anchors;
 mod bounds;
 mod coverage;

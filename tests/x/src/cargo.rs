@@ -38,8 +38,11 @@ pub fn cargo_into(folder: impl AsRef<Path>) -> Command {
 
 /// Target directory of this program, if cargo has built it.
 pub fn target() -> Option<PathBuf> {
+    profile()?.parent().map(Path::to_owned)
+}
+
+/// Directory of this program's profile in the target directory, if cargo has built it.
+pub fn profile() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
-    let mut above = program.ancestors();
-    let profile = above.find(|directory| directory.join("deps").is_dir())?;
-    profile.parent().map(Path::to_owned)
+    program.ancestors().find(|directory| directory.join(".cargo-lock").exists()).map(Path::to_owned)
 }

@@ -29,8 +29,6 @@
 //! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or
 //! skipped test counts as a failure, so success means that all tests of the command have run.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for people at a terminal")]
-
 mod breaks;
 mod changed;
 mod ci;

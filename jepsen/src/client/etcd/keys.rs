@@ -117,7 +117,7 @@ impl Etcd {
 }
 
 fn list(kv: Option<&KeyValue>) -> Vec<u64> {
-    kv.map(|kv| list_of(&text(&kv.value))).unwrap_or_default()
+    kv.map_or_default(|kv| list_of(&text(&kv.value)))
 }
 
 /// Returns the property by which a transaction detects a change of a list.

@@ -89,7 +89,7 @@ pub(crate) async fn send_sidecar(host: &Host, token: Option<&Token>, sidecar: &S
         // This step is sent again soon, and holds up no other: the ports for gRPC alone may be out of reach.
         Err(_) => Verdict::Busy,
     };
-    StepAnswer { verdict, text: outcome.err().map(|status| status.message().to_owned()).unwrap_or_default() }
+    StepAnswer { verdict, text: outcome.err().map_or_default(|status| status.message().to_owned()) }
 }
 
 fn message(host: &Host, sidecar: &SidecarOffer) -> v1::RegisterSidecarRequest {

@@ -214,13 +214,8 @@ impl App {
                 "warning: no server offers etcd's API to other machines; start them with --etcd-addr"
             )?);
         }
-        let ca = self
-            .connection
-            .tls
-            .ca
-            .as_ref()
-            .map(|file| format!(" --cacert {}", file.display()))
-            .unwrap_or_default();
+        let ca =
+            self.connection.tls.ca.as_ref().map_or_default(|file| format!(" --cacert {}", file.display()));
         Ok(writeln!(
             streams.err,
             "note: try it: etcdctl --endpoints {}{ca} --user \"{name}:$(cat {out})\" get --prefix {}",

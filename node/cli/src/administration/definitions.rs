@@ -155,7 +155,7 @@ impl Definition for Token {
     const OPTIONAL: &'static [&'static str] = &["ROLES", "CREATOR", "POLICIES"];
 
     fn cells(token: model::Token) -> Vec<String> {
-        let expires = token.expiration_time.map(moment::rfc3339).unwrap_or_default();
+        let expires = token.expiration_time.map_or_default(moment::rfc3339);
         vec![token.accessor_id, names(token.policies), names(token.roles), expires, token.description]
     }
 

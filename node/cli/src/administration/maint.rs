@@ -103,7 +103,7 @@ impl Maint {
                     subject.clone().maintenance(&client.within(OPTIONAL_READ_TIME)).await.ok()
                 };
                 let set = subject.set(&client, None).await?;
-                let reason = before.map(|before| before.reason).unwrap_or_default();
+                let reason = before.map_or_default(|before| before.reason);
                 let ended = Maintenance { node: set.node, instance: subject.id(), reason };
                 if !set.changed {
                     return Err(ended.absent());

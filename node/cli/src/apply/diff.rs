@@ -29,7 +29,7 @@ pub(super) fn lines(step: &Step<'_>) -> Vec<String> {
     if after.item.is_attachment_foreign {
         return vec!["(hidden)".to_owned()];
     }
-    let before = step.before.map(|stored| leaves(&stored.view)).unwrap_or_default();
+    let before = step.before.map_or_default(|stored| leaves(&stored.view));
     let after = leaves(&after.view);
     let mut lines = Vec::new();
     for path in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {

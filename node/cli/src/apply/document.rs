@@ -112,7 +112,7 @@ fn kind(word: &str, line: usize) -> Result<Kind, String> {
     let written = || Kind::in_files().filter(|kind| *kind != Kind::Node);
     written().find(|kind| plain(kind.as_str()) == plain(word)).ok_or_else(|| {
         let hint = nearest(word, written().map(Kind::as_str));
-        let hint = hint.map(|kind| format!("; the nearest known kind is `{kind}`")).unwrap_or_default();
+        let hint = hint.map_or_default(|kind| format!("; the nearest known kind is `{kind}`"));
         format!("line {line}: unknown kind `{}`{hint}", shown(word))
     })
 }

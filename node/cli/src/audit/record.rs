@@ -63,7 +63,7 @@ impl Row for RecordRow {
             principal => principal,
         };
         let kind = |id: &String| id.split(':').next().unwrap_or_default().to_owned();
-        let credential = record.credentials.first().map(kind).unwrap_or_default();
+        let credential = record.credentials.first().map_or_default(kind);
         let items: Vec<_> = record.items.iter().map(ToString::to_string).collect();
         vec![
             record.index.to_string(),

@@ -60,8 +60,7 @@ pub(super) async fn log_in(
             };
             let mut found = timeout(PATIENCE, callback(&listener, &state)).await.map_err(late)??;
             if let Some(error) = found.get("error") {
-                let description =
-                    found.get("error_description").map(|text| format!(": {text}")).unwrap_or_default();
+                let description = found.get("error_description").map_or_default(|text| format!(": {text}"));
                 return Err(Failure::GuardFailed(format!("the provider says {error}{description}")));
             }
             (found.remove("code").unwrap_or_default(), found.remove("iss").unwrap_or_default())

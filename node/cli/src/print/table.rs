@@ -119,7 +119,7 @@ impl Table {
 
     /// Text of a row. That of a wrapped row has several lines.
     pub(super) fn row(&self, cells: &[String], is_coloured: bool) -> String {
-        self.line(|column| cells.get(column.cell).map(|cell| sanitize(cell)).unwrap_or_default(), is_coloured)
+        self.line(|column| cells.get(column.cell).map_or_default(|cell| sanitize(cell)), is_coloured)
     }
 
     fn line(&self, text_of: impl Fn(&Column) -> String, is_coloured: bool) -> String {

@@ -159,8 +159,8 @@ impl Plan<'_> {
     /// Writes the file, and then gives its public keys to the request.
     pub(super) fn write(self, request: &mut v1::RotateKeysRequest) -> Result<(), Failure> {
         write_private(self.path, self.file.text(&self.origin).as_bytes())?;
-        request.recovery_key = self.file.key().map(|key| key.as_bytes().to_vec().into()).unwrap_or_default();
-        request.root_key = self.file.root().map(|key| key.to_bytes().to_vec().into()).unwrap_or_default();
+        request.recovery_key = self.file.key().map_or_default(|key| key.as_bytes().to_vec().into());
+        request.root_key = self.file.root().map_or_default(|key| key.to_bytes().to_vec().into());
         Ok(())
     }
 }

@@ -77,7 +77,7 @@ impl Placement<'_> {
         if let Some(address) = &published {
             is_near &= lookup_host((&**address, 0)).await.is_ok_and(|mut found| found.any(is_own));
         }
-        let address = published.map(|address| format!(" ({address})")).unwrap_or_default();
+        let address = published.map_or_default(|address| format!(" ({address})"));
         let remedy = if client.host().is_some() {
             "if it has a sidecar there, deregister that and register again"
         } else {

@@ -76,7 +76,7 @@ impl Servers {
             return Err(refusal.clone());
         }
         let time = if is_form { FORM_TIME.max(self.connection.timeout) } else { self.connection.timeout };
-        let mut body = Some(body).filter(|_| is_form);
+        let mut body = is_form.then_some(body);
         let mut problems = Vec::new();
         let first = self.current.load(Ordering::Relaxed);
         for at in (first..self.ports.len()).chain(0..first) {

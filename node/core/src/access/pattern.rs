@@ -82,7 +82,7 @@ impl fmt::Display for NamePattern {
             Self::Exact(name) => f.write_str(&text(name)),
             Self::Prefix(prefix) => write!(f, "prefix {}", text(prefix)),
             Self::Range(range) => {
-                let end = range.end.as_ref().map(text).unwrap_or_default();
+                let end = range.end.as_ref().map_or_default(text);
                 write!(f, "range {}..{end}", text(&range.start))
             }
         }

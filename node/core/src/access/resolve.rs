@@ -41,7 +41,7 @@ impl Governance {
         match credential {
             StoredCredential::Anonymous => {
                 let token = self.tokens().get(&ANONYMOUS.into());
-                let token = token.map(|row| row.content.clone()).unwrap_or_default();
+                let token = token.map_or_default(|row| row.content.clone());
                 Ok(Principal {
                     id: "".into(),
                     credentials: Vec::new(),

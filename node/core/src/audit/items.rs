@@ -131,7 +131,7 @@ impl Collector {
             && key.id.is_maintenance()
             && let (Some(check), None) | (None, Some(check)) = (&delta.before, &delta.after)
         {
-            let instance = check.definition.service.as_ref().map(|id| format!("/{id}")).unwrap_or_default();
+            let instance = check.definition.service.as_ref().map_or_default(|id| format!("/{id}"));
             self.add(
                 ItemKind::Setting,
                 &format!("maintenance/{}{instance}", key.node),

@@ -105,7 +105,7 @@ impl Identities {
 
     /// Index at which the last rotation of the cluster's keys ended. 0 if there was none.
     pub fn rotated(&self) -> Index {
-        self.keys.get(&()).map(|row| row.content.rotated).unwrap_or_default()
+        self.keys.get(&()).map_or_default(|row| row.content.rotated)
     }
 
     /// All operators by name, with the revoked ones.
@@ -222,7 +222,7 @@ impl Identities {
     }
 
     fn cluster_keys(&self) -> ClusterKeys {
-        self.keys.get(&()).map(|row| row.content.clone()).unwrap_or_default()
+        self.keys.get(&()).map_or_default(|row| row.content.clone())
     }
 
     /// Changes the row of the CA. Returns false if it stays the same.
@@ -271,7 +271,7 @@ impl ClusterKeys {
     }
 
     pub(crate) fn finish_rotation(&mut self, index: Index) {
-        let shut_out = self.rotation.take().map(|rotation| rotation.shuts_out).unwrap_or_default();
+        let shut_out = self.rotation.take().map_or_default(|rotation| rotation.shuts_out);
         self.seal_known_to.retain(|former| !shut_out.contains(&former.key));
         self.rotated = index;
     }

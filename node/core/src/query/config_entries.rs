@@ -122,7 +122,7 @@ impl Query for ChainOf {
         let view = ChainView {
             chain,
             entries: keys.iter().filter_map(|key| config.get(key).cloned()).collect(),
-            trust_domain: roots.map(|root| root.root.trust_domain.clone()).unwrap_or_default(),
+            trust_domain: roots.map_or_default(|root| root.root.trust_domain.clone()),
         };
         Answer::new(state, chain_interest(&sources), view)
     }

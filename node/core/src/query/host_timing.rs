@@ -48,7 +48,7 @@ impl TimedRows {
                 let check =
                     state.health().check(&CheckKey { node, id: id.clone() }).filter(|_| ttl.is_some())?;
                 let instance = check.instance_key().and_then(|key| state.catalog().instance(&key));
-                check.modify_index.max(instance.map(|row| row.modify_index).unwrap_or_default())
+                check.modify_index.max(instance.map_or_default(|row| row.modify_index))
             }
             HostRowId::Instance(id) => {
                 let key = InstanceKey { node, id: id.clone() };

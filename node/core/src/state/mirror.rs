@@ -151,7 +151,7 @@ impl State {
                 before.origin
             )));
         }
-        let mut ownership = before.map(|before| before.ownership.clone()).unwrap_or_default();
+        let mut ownership = before.map_or_default(|before| before.ownership.clone());
         let mut synced = before.and_then(|before| before.synced);
         for prefix in &start.prefixes {
             if ownership.owner(prefix).is_some() {

@@ -179,8 +179,7 @@ impl State {
     }
 
     fn implicit_check(&self, w: &Writer, instance: &InstanceKey, id: CheckId, ttl: Ttl) -> Check {
-        let name =
-            self.catalog.instance(instance).map(|row| row.service.name.to_string()).unwrap_or_default();
+        let name = self.catalog.instance(instance).map_or_default(|row| row.service.name.to_string());
         Check {
             node: instance.node.clone(),
             definition: CheckDefinition {

@@ -43,7 +43,7 @@ impl State {
             }
             PreparedQueryUpdate::Remove(id) | PreparedQueryUpdate::RemoveAt(id, _) => {
                 queries.remove(id);
-                let name = before.map(|row| row.content.name.clone()).unwrap_or_default();
+                let name = before.map_or_default(|row| row.content.name.clone());
                 w.emit(Change::Stored(StoredItem::Query { id: id.clone(), name }, false));
                 return Ok(Outcome::Stored(StoredDone::Removed));
             }

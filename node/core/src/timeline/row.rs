@@ -180,7 +180,7 @@ impl StatusChange {
             instance: service.cloned().zip(check.definition.service.clone()),
             before: before.map(|check| check.status),
             after: after.map(|check| check.status),
-            output: after.map(shown_output).unwrap_or_default(),
+            output: after.map_or_default(shown_output),
         })
     }
 }

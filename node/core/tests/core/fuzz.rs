@@ -252,7 +252,7 @@ fn lengths_are_bounded() {
 fn entry_of(commands: Vec<Command>) -> Entry {
     let id = RequestId { session: SessionId(1), sequence: 300, answered_up_to: 2 };
     let request = |command| Request {
-        id: Some(id).filter(|_| command != Command::OpenSession),
+        id: (command != Command::OpenSession).then_some(id),
         ..Request::internal(command)
     };
     Entry {

@@ -342,8 +342,8 @@ fn verdict(rules: &RuleSet, need: &Need) -> String {
 
 fn show_decision(decision: &Decision) -> String {
     let answer = if decision.allowed { "allowed" } else { "refused" };
-    let need = decision.need.as_ref().map(|need| format!(" for {need}")).unwrap_or_default();
-    let rule = decision.rule.as_ref().map(|rule| format!(" by {rule}")).unwrap_or_default();
+    let need = decision.need.as_ref().map_or_default(|need| format!(" for {need}"));
+    let rule = decision.rule.as_ref().map_or_default(|rule| format!(" by {rule}"));
     format!("{answer} {}{need}{rule}", code(decision.reason))
 }
 
@@ -373,7 +373,7 @@ fn code(reason: Reason) -> &'static str {
     match reason {
         Reason::Open => "open",
         Reason::Granted => "granted",
-        refusal => refusal.row().map(|row| row.code).unwrap_or_default(),
+        refusal => refusal.row().map_or_default(|row| row.code),
     }
 }
 

@@ -33,8 +33,8 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Parsed<InstanceUpdate> 
     change.passing_weight = args.take_key("passing").map(str::parse).transpose()?;
     change.warning_weight = args.take_key("warning").map(str::parse).transpose()?;
     change.tags = args.take_key("tags").map(list);
-    change.add_tags = args.take_key("add-tags").map(list).unwrap_or_default();
-    change.remove_tags = args.take_key("remove-tags").map(list).unwrap_or_default();
+    change.add_tags = args.take_key("add-tags").map_or_default(list);
+    change.remove_tags = args.take_key("remove-tags").map_or_default(list);
     let (scope, ignores_agent) = (scope(args)?, args.take_key("force") == Some("yes"));
     let InstanceKey { node, id } = instance(args)?;
     Ok(InstanceUpdate { node, id, scope, change, ignores_agent })

@@ -192,7 +192,7 @@ fn show_invitation(row: &Invitation) -> String {
 }
 
 fn made_by(creator: Option<&Creator>) -> String {
-    creator.map(|it| format!(" by {:?} of {:?}", it.name, it.operator)).unwrap_or_default()
+    creator.map_or_default(|it| format!(" by {:?} of {:?}", it.name, it.operator))
 }
 
 /// Tokens and authorities, with the root and the governance revision.

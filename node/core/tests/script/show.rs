@@ -110,7 +110,7 @@ pub(crate) fn event(event: &Event) -> String {
             format!("instance {}/{} {}", key.node, key.id, change(delta, instance))
         }
         Change::Check(key, service, delta) => {
-            let of = service.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
+            let of = service.as_ref().map_or_default(|name| format!(" of {name}"));
             format!("check {}/{}{of} {}", key.node, key.id, change(delta, check))
         }
         Change::Lease(id, begun) => format!("lease {id} {}", if *begun { "begun" } else { "ended" }),
@@ -206,7 +206,7 @@ pub(crate) fn row(row: &Option<Arc<KvRow>>) -> String {
 }
 
 pub(crate) fn kv(row: &KvRow) -> String {
-    let lease = row.lease.map(|lease| format!(" lease={lease}")).unwrap_or_default();
+    let lease = row.lease.map_or_default(|lease| format!(" lease={lease}"));
     let flags = if row.flags == 0 { String::new() } else { format!(" flags={}", row.flags) };
     let lock = match (row.lock, row.lock_index) {
         (None, 0) => String::new(),
@@ -312,7 +312,7 @@ pub(crate) fn endpoint(endpoint: &Endpoint) -> String {
 }
 
 pub(crate) fn check_view(view: &CheckView) -> String {
-    let of = view.instance.as_ref().map(|row| format!(" of {}", row.service.name)).unwrap_or_default();
+    let of = view.instance.as_ref().map_or_default(|row| format!(" of {}", row.service.name));
     format!(
         "{}/{}{of} {} modified={}",
         view.check.node,

@@ -160,7 +160,7 @@ pub(super) fn show_execution(found: Option<&Execution>) -> String {
 fn show_query(row: &StoredRow<PreparedQuery>) -> String {
     let query = &row.content;
     let target = &query.target;
-    let session = query.session.map(|session| format!(" session={session}")).unwrap_or_default();
+    let session = query.session.map_or_default(|session| format!(" session={session}"));
     let meta = |meta: &BTreeMap<Arc<str>, Arc<str>>| {
         let pairs = meta.iter().map(|(key, value)| format!(" {key}:{value}"));
         pairs.collect::<String>()

@@ -292,7 +292,7 @@ fn validate(service: Option<(&Service, &ServiceDetails)>, checks: Vec<DetailedCh
         heartbeat: None,
     };
     let mut registration = Registration::from(register).with_checks(checks);
-    registration.service = service.map(|(_, details)| details.clone()).unwrap_or_default();
+    registration.service = service.map_or_default(|(_, details)| details.clone());
     Ok(Command::Registration(Box::new(registration)).check_sent()?)
 }
 

@@ -322,7 +322,7 @@ impl SessionWire {
 
 /// Writes a TTL in seconds, as most clients do. Only another text is stored.
 fn in_seconds(ttl: Option<Ttl>) -> String {
-    ttl.map(|ttl| format!("{}s", std::time::Duration::from_millis(ttl.0).as_secs_f64())).unwrap_or_default()
+    ttl.map_or_default(|ttl| format!("{}s", std::time::Duration::from_millis(ttl.0).as_secs_f64()))
 }
 
 #[cfg(test)]

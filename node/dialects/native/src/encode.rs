@@ -35,7 +35,7 @@ pub(super) fn key_value(key: Key, row: &KvRow) -> v1::KeyValue {
 pub(super) fn place(place: &QueuePlace) -> v1::Place {
     v1::Place {
         key: place.key.clone(),
-        lease: place.row.lease.map(lease_id).unwrap_or_default(),
+        lease: place.row.lease.map_or_default(lease_id),
         fence: place.row.create_revision.0,
         value: place.row.value.clone(),
     }
@@ -88,7 +88,7 @@ pub(super) fn target(endpoint: &Endpoint) -> v1::ResolvedTarget {
         port: service.port.into(),
         weight: endpoint.weight().into(),
         status: status(endpoint.status()).into(),
-        version: service.meta.get("version").map(ToString::to_string).unwrap_or_default(),
+        version: service.meta.get("version").map_or_default(ToString::to_string),
     }
 }
 
@@ -136,7 +136,7 @@ pub(super) fn server_status(status: &NodeStatus, version: &str) -> v1::ServerSta
         cluster_id: status.cluster_id.to_string(),
         datacenter: status.datacenter.to_string(),
         role: role.into(),
-        leader: status.leader.as_ref().map(ToString::to_string).unwrap_or_default(),
+        leader: status.leader.as_ref().map_or_default(ToString::to_string),
         last_contact_ms: status.last_contact.map(millis),
         term: status.term,
         last_log: status.last_log,
@@ -177,7 +177,7 @@ fn change(change: &Change, with_before: bool) -> WireChange {
             WireChange::Instance(v1::InstanceChange {
                 node: key.node.to_string(),
                 id: key.id.to_string(),
-                service: row.map(|row| row.service.name.to_string()).unwrap_or_default(),
+                service: row.map_or_default(|row| row.service.name.to_string()),
                 before,
                 after,
             })
@@ -187,7 +187,7 @@ fn change(change: &Change, with_before: bool) -> WireChange {
             WireChange::Check(v1::CheckChange {
                 node: key.node.to_string(),
                 id: key.id.to_string(),
-                service: service.as_ref().map(ToString::to_string).unwrap_or_default(),
+                service: service.as_ref().map_or_default(ToString::to_string),
                 before,
                 after,
             })

@@ -161,7 +161,7 @@ fn info(view: LeaseView) -> v1::LeaseInfo {
         id: encode::lease_id(view.id),
         ttl_ms: view.ttl.unwrap_or_default().0,
         name: terms.name.to_string(),
-        node: terms.node.map(|node| node.to_string()).unwrap_or_default(),
+        node: terms.node.map_or_default(|node| node.to_string()),
         node_checks: ids(&terms.node_checks),
         service_checks: ids(&terms.service_checks),
         end: end.into(),

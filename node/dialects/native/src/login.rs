@@ -43,7 +43,7 @@ impl Api {
             client_nonce: &request.client_nonce,
         };
         let url = browser::begin(&*self.registry, cx, &beginning).await.map_err(refused_person)?;
-        let state = url.rsplit_once("&state=").map(|(_, state)| state.to_owned()).unwrap_or_default();
+        let state = url.rsplit_once("&state=").map_or_default(|(_, state)| state.to_owned());
         Ok(v1::BeginLoginResponse { url, state })
     }
 

@@ -221,7 +221,7 @@ impl Mesh for Api {
             trust_domain: found.trust_domain().to_owned(),
             roots: roots.collect(),
             leaf_ttl_ms: found.leaf_ttl.0,
-            signing_problem: problem.map(|error| error.to_string()).unwrap_or_default(),
+            signing_problem: problem.map_or_default(|error| error.to_string()),
         }))
     }
 
@@ -277,7 +277,7 @@ impl Api {
         let found =
             self.registry.newest_view(cx).ask(&OneConfigEntry(ConfigKey::new(Splitter::KIND, service)));
         let row = found.ok().and_then(|found| found.value);
-        row.map(|row| VersionShares::of(&typed::encode_split(&row))).unwrap_or_default()
+        row.map_or_default(|row| VersionShares::of(&typed::encode_split(&row)))
     }
 
     /// Decodes and stores a config entry. Returns the index of the request, whether the entry was stored, and

@@ -149,7 +149,7 @@ fn encode(
         cutover: cutover.map(|cutover| owner((&cutover.prefix, &cutover.to))),
         cutover_notes: texts(&mirror.cutover_notes),
         notes: texts(&mirror.notes),
-        safeguards: safeguards.map(encode_safeguards).unwrap_or_default(),
+        safeguards: safeguards.map_or_default(encode_safeguards),
         keeps_safeguards: safeguards.is_some(),
         cutover_forced: safeguards.is_some_and(|all| all.is_cutover_forced),
         time_ms: guards.time.0,

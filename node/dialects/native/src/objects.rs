@@ -204,7 +204,7 @@ fn encoded(stored: Object, tables: Option<&Governance>) -> v1::Object {
         tables.and_then(|tables| tables.tokens().get(&stored.object.id().to_ascii_lowercase().into()));
     let creator = token.and_then(|row| row.content.creator.as_ref());
     v1::Object {
-        creator: creator.map(|creator| creator.name.to_string()).unwrap_or_default(),
+        creator: creator.map_or_default(|creator| creator.name.to_string()),
         id: stored.object.id(),
         name: stored.object.name().to_owned(),
         json: json_of(&stored),

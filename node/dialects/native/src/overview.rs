@@ -100,9 +100,9 @@ pub(crate) fn finding(Finding { subject, status, text, remedy }: Finding) -> v1:
 
 fn failure(failure: &Failure) -> v1::FailingSubject {
     v1::FailingSubject {
-        service: failure.service.as_ref().map(ToString::to_string).unwrap_or_default(),
+        service: failure.service.as_ref().map_or_default(ToString::to_string),
         node: failure.node.to_string(),
-        instance: failure.instance.as_ref().map(ToString::to_string).unwrap_or_default(),
+        instance: failure.instance.as_ref().map_or_default(ToString::to_string),
         check: failure.check.to_string(),
         status: encode::status(failure.status).into(),
         since_ms: failure.since.map(|since| since.0),

@@ -77,7 +77,7 @@ fn encode_execution(found: &Execution, limit: usize) -> v1::QueryExecution {
         endpoints,
         more,
         dns_ttl_ms: found.query.dns_ttl.map(|ttl| ttl.0),
-        datacenter: found.link.as_ref().map(|link| link.name.to_string()).unwrap_or_default(),
+        datacenter: found.link.as_ref().map_or_default(|link| link.name.to_string()),
         failovers: u32::try_from(found.failovers).unwrap_or(u32::MAX),
     }
 }

@@ -77,10 +77,10 @@ impl Secrets for Api {
             unknown: member.keys.is_none(),
             key_ids: member.keys.iter().flatten().map(ToString::to_string).collect(),
         });
-        let sealed = status.sealed.into_iter().map(|(name, key)| v1::SealedKey {
-            name,
-            key_id: key.map(|key| key.to_string()).unwrap_or_default(),
-        });
+        let sealed = status
+            .sealed
+            .into_iter()
+            .map(|(name, key)| v1::SealedKey { name, key_id: key.map_or_default(|key| key.to_string()) });
         Ok(Response::new(v1::SealStatusResponse { members: members.collect(), sealed: sealed.collect() }))
     }
 

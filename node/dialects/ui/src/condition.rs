@@ -94,7 +94,7 @@ impl From<Severity> for Condition {
 impl Maintenances {
     pub(super) fn read(view: &View) -> Self {
         let mut all = Self::default();
-        for instance in view.ask(&InMaintenance).map(|answer| answer.value).unwrap_or_default() {
+        for instance in view.ask(&InMaintenance).map_or_default(|answer| answer.value) {
             all.instances.insert(instance.key());
             *all.by_service.entry(instance.service.name.folded()).or_default() += 1;
         }

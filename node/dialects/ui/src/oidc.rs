@@ -46,7 +46,7 @@ pub(super) async fn begin(State(site): State<Site>, request: Request) -> Respons
         return Redirect::to(&format!("{origin}/ui/oidc/begin?{query}")).into_response();
     }
     let redirect = redirect.unwrap_or(&offer.redirects[0]);
-    let client_nonce = registry.access().identities().map(|it| it.new_secret()).unwrap_or_default();
+    let client_nonce = registry.access().identities().map_or_default(|it| it.new_secret());
     let beginning = Beginning { method: &offer.method, redirect, client_nonce: &client_nonce };
     match browser::begin(registry, &visit.context(), &beginning).await {
         Ok(url) => {

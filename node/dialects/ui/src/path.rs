@@ -130,7 +130,7 @@ impl PagePath {
             "delete" => Self::DeleteKey(key),
             other => match other.strip_prefix("revision-").and_then(|number| number.parse().ok()) {
                 Some(revision) => Self::KeyVersion(key, revision),
-                None => Self::Folder(folder.iter().copied().chain(decode(other)).chain([b'/']).collect()),
+                None => Self::Folder(folder.iter().copied().chain(decode(other)).chain(*b"/").collect()),
             },
         }
     }

@@ -121,7 +121,7 @@ impl Version {
 
     /// Parses a version that a client has. Any other text gives a version that nothing has.
     pub(crate) fn parse(text: &str) -> Self {
-        u64::from_str_radix(text, 16).map(Self).unwrap_or_default()
+        u64::from_str_radix(text, 16).map_or_default(Self)
     }
 }
 

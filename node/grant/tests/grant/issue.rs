@@ -50,7 +50,7 @@ fn narrowing_to_more_is_an_error() {
     assert_eq!(error.to_string(), r#"the grant doesn't allow read service "web""#);
     assert_eq!(narrow("nonsense", &wider).unwrap_err(), IssueError::Malformed);
 
-    let sealed = biscuit_auth::UnverifiedBiscuit::from_base64(&token).unwrap().seal().unwrap();
+    let sealed = super::biscuit(&token).seal().unwrap();
     let sealed = sealed.to_base64().unwrap();
     assert!(cluster.verify(&sealed).is_ok());
     assert_eq!(narrow(&sealed, &photo()).unwrap_err(), IssueError::Sealed);

@@ -11,7 +11,7 @@ mod random;
 mod verify;
 
 use biscuit_auth::{
-    KeyPair, UnverifiedBiscuit,
+    PrivateKey, UnverifiedBiscuit,
     builder::{BiscuitBuilder, BlockBuilder},
 };
 use spine_core::{
@@ -122,12 +122,17 @@ fn rules(texts: &[&str]) -> RuleSet {
 /// Appends a block of Datalog to a grant, as other tools can.
 fn append(token: &str, datalog: &str) -> String {
     let block = BlockBuilder::new().code(datalog).unwrap();
-    let grant = UnverifiedBiscuit::from_base64(token).unwrap();
-    grant.append(block).unwrap().to_base64().unwrap()
+    biscuit(token).append(block).unwrap().to_base64().unwrap()
+}
+
+/// Decodes a grant as other tools do. They need the padding of base64, which Spine leaves out.
+fn biscuit(token: &str) -> UnverifiedBiscuit {
+    let padding = "=".repeat(token.len().next_multiple_of(4) - token.len());
+    UnverifiedBiscuit::from_base64(format!("{token}{padding}")).unwrap()
 }
 
 /// Signs a first block of Datalog, as other tools can.
-fn sign(key: &KeyPair, key_id: u32, datalog: &str) -> String {
+fn sign(key: &PrivateKey, key_id: u32, datalog: &str) -> String {
     let block = BiscuitBuilder::new().code(datalog).unwrap().root_key_id(key_id);
     block.build(key).unwrap().to_base64().unwrap()
 }

@@ -4,8 +4,8 @@
 
 use base64::{Engine, prelude::BASE64_URL_SAFE};
 use biscuit_auth::format::schema::Biscuit;
-use biscuit_prost::Message;
 use proptest::{collection::vec, prelude::*, sample::Index};
+use prost::Message;
 use spine_grant::{Contents, Restrictions, SignedGrant, narrow};
 
 use crate::{Cluster, photo, rules};

@@ -1,7 +1,7 @@
 //! Verification: each reason for a refusal, and what an accepted grant allows.
 
 use biscuit_auth::{
-    Algorithm, KeyPair, UnverifiedBiscuit,
+    Algorithm, PrivateKey,
     builder::{BlockBuilder, Scope},
 };
 use bytes::Bytes;
@@ -69,7 +69,7 @@ fn only_registered_authorities_can_issue() {
     assert_eq!(cluster.refusal(&issue_with(&stranger, photo())), Reason::UnknownAuthority);
     // A stranger can name the key of the root, but can't sign with it.
     let text = r#"subject("x"); issued(2027-01-15T08:00:00Z); expires(2027-01-15T09:00:00Z); right("service", "photo", "write");"#;
-    let forged = sign(&KeyPair::new(), cluster.key.public().id().0, text);
+    let forged = sign(&PrivateKey::new(), cluster.key.public().id().0, text);
     assert_eq!(cluster.refusal(&forged), Reason::BadSignature);
     assert_eq!(cluster.refusal(&forged[..forged.len() / 2]), Reason::Malformed);
 }
@@ -168,7 +168,7 @@ fn a_block_with_anything_else_is_refused() {
     }
     assert!(cluster.verify(&append(&token, r#"dialect("etcd");"#)).is_ok());
     let scoped = BlockBuilder::new().scope(Scope::Previous);
-    let scoped = UnverifiedBiscuit::from_base64(&token).unwrap().append(scoped).unwrap();
+    let scoped = super::biscuit(&token).append(scoped).unwrap();
     assert_eq!(cluster.refusal(&scoped.to_base64().unwrap()), Reason::Malformed);
 }
 
@@ -177,7 +177,8 @@ fn a_first_block_needs_subject_issue_and_expiry() {
     let cluster = Cluster::new();
     let contents = [r#"subject("deploy")"#, "issued(2027-01-15T08:00:00Z)", "expires(2027-01-15T09:00:00Z)"];
     // The key of a cluster can't be read from outside, so the block isn't signed with it.
-    let read = |facts: &[&str]| Contents::read(&sign(&KeyPair::new(), 0, &format!("{};", facts.join("; "))));
+    let read =
+        |facts: &[&str]| Contents::read(&sign(&PrivateKey::new(), 0, &format!("{};", facts.join("; "))));
     assert!(read(&contents).is_ok());
     for missing in 0..contents.len() {
         let mut contents = contents.to_vec();
@@ -194,9 +195,9 @@ fn a_first_block_needs_subject_issue_and_expiry() {
 fn keys_for_ecdsa_are_refused() {
     let cluster = Cluster::new();
     let append = |algorithm| {
-        let grant = UnverifiedBiscuit::from_base64(cluster.grant()).unwrap();
-        let next = KeyPair::new_with_algorithm(algorithm);
-        let narrowed = grant.append_with_keypair(&next, BlockBuilder::new());
+        let grant = super::biscuit(&cluster.grant());
+        let next = PrivateKey::new_with_algorithm(algorithm);
+        let narrowed = grant.append_with_key(&next, BlockBuilder::new());
         narrowed.unwrap().to_base64().unwrap()
     };
     assert!(cluster.verify(&append(Algorithm::Ed25519)).is_ok());

@@ -181,7 +181,7 @@ impl Kubeconfig {
         // The parser's message may quote a credential.
         let mut config: Self = serde_saphyr::from_str::<Option<Self>>(&text)
             .map_err(|error| {
-                let line = error.location().map(|at| format!(" in line {}", at.line())).unwrap_or_default();
+                let line = error.location().map_or_default(|at| format!(" in line {}", at.line()));
                 let path = path.display();
                 Error::Config(format!(
                     "{path} is no valid kubeconfig{line}; check it with `kubectl config view`"

@@ -163,10 +163,7 @@ impl CheckBody {
             alias_node: details.alias_node.as_ref().map_or("", NodeName::as_str).to_owned(),
             tls_skip_verify: details.tls_skip_verify,
             tls_server_name: details.tls_server_name.to_string(),
-            deregister_critical_service_after: definition
-                .deregister_after
-                .map(Into::into)
-                .unwrap_or_default(),
+            deregister_critical_service_after: definition.deregister_after.map_or_default(Into::into),
             success_before_passing: definition.thresholds.success_before_passing,
             failures_before_warning: definition.thresholds.failures_before_warning,
             failures_before_critical: definition.thresholds.failures_before_critical,

@@ -56,11 +56,11 @@ impl SelfSigned {
     /// Results of the handshakes with a server that shows this certificate, and signs with `key`.
     async fn handshakes(&self, key: &PrivateKeyDer<'static>, name: &str, client: ClientTls) -> Vec<String> {
         let client = Arc::new(client.offering(&[]));
-        let key = default_provider().key_provider.load_private_key(key.clone_key()).unwrap();
+        let key = crypto_provider().key_provider.load_private_key(key.clone_key()).unwrap();
         let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![self.certificate.clone()], key)));
         let mut results = Vec::new();
         for version in DEFAULT_VERSIONS {
-            let server = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+            let server = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
             let server = server.with_protocol_versions(&[version]).unwrap().with_no_client_auth();
             let acceptor = TlsAcceptor::from(Arc::new(server.with_cert_resolver(shown.clone())));
             let (near, far) = tokio::io::duplex(1 << 16);

@@ -18,7 +18,7 @@ use super::{UnusablePem, certificates};
 use crate::x509;
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| crypto::ring::default_provider().signature_verification_algorithms);
+    LazyLock::new(|| super::crypto_provider().signature_verification_algorithms);
 
 /// CAs that a client trusts.
 #[derive(Clone, Debug)]

@@ -49,7 +49,7 @@ impl Identities {
 pub fn rule_warnings(governance: &Governance, rule: &BindingRule) -> Vec<String> {
     let missing = binding::missing_link(governance, rule)
         .map(|link| format!("{link}, so the rule gives nothing until it is created"));
-    let unmapped = Selector::read(governance, rule).map(|it| it.unmapped()).unwrap_or_default();
+    let unmapped = Selector::read(governance, rule).map_or_default(|it| it.unmapped());
     let unmapped = unmapped
         .into_iter()
         .map(|name| format!("the auth method maps no claim to {name}, so nobody has that"));

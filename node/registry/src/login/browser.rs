@@ -242,7 +242,7 @@ impl Person {
             let missing = binding::missing_link(state.governance(), rule);
             let remark =
                 is_unverified.then(|| "your email address isn't verified".to_owned()).or(missing.clone());
-            let remark = remark.map(|remark| format!(" ({remark})")).unwrap_or_default();
+            let remark = remark.map_or_default(|remark| format!(" ({remark})"));
             (
                 format!("{selector} gets the {kind} {}{remark}", rule.name),
                 missing.is_none()

@@ -235,7 +235,7 @@ impl Keys {
                 };
                 *attempt = Some((Instant::now(), error));
             }
-            let error = attempt.as_ref().map(|(_, error)| error.clone()).unwrap_or_default();
+            let error = attempt.as_ref().map_or_default(|(_, error)| error.clone());
             let _ = reply.send(entry.usable(USED_FOR).ok_or_else(|| unavailable(&address.url, &error)));
         });
         replied.await.map_err(|_| IdentityError::Unavailable("the server is stopping".to_owned()))?

@@ -114,7 +114,7 @@ impl ObjectStore<'_> {
         let command = Command::PreparedQuery(Box::new(update));
         command.check_sent()?;
         if put.check_only {
-            return Ok(written(before.as_ref().map(|row| row.modify_index).unwrap_or_default()));
+            return Ok(written(before.as_ref().map_or_default(|row| row.modify_index)));
         }
         let Applied { index, result } = self.registry.propose(&self.cx, command).await?;
         match result {

@@ -68,7 +68,7 @@ pub fn token(view: &TokenWithLinks, secret: &str) -> Stored<Token> {
         templated_policies,
         roles: view.roles.iter().map(|role| link(&role.content.id, &role.content.name)).collect(),
         local: row.local,
-        auth_method: row.origin.as_ref().map(|origin| origin.method.to_string()).unwrap_or_default(),
+        auth_method: row.origin.as_ref().map_or_default(|origin| origin.method.to_string()),
         expiration_time: row.expires,
         create_time: Some(row.created),
         ..Token::default()

@@ -17,8 +17,7 @@ const NAMED_MAX: usize = 10;
 
 /// Findings on a dry run, rollouts, instances that never expire, and binding rules, as far as the sender may read them.
 pub fn unfinished(view: &View, registry: &dyn Registry) -> Vec<Finding> {
-    let splits =
-        view.ask(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter)).map(|it| it.value).unwrap_or_default();
+    let splits = view.ask(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter)).map_or_default(|it| it.value);
     let rollouts = splits.iter().filter_map(|row| stopped_rollout(&row.content, view.wall())).take(NAMED_MAX);
     dry_run(view)
         .into_iter()

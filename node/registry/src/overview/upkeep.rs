@@ -141,7 +141,7 @@ pub(super) fn backups(upkeep: Option<&Upkeep>, server: &NodeStatus) -> Finding {
         let text = format!("none is off the servers' machines (--backup-to){failure}");
         return Finding::new(BACKUPS, Status::Warning, text);
     }
-    let leader = server.leader.as_ref().map(|name| format!(", {name},")).unwrap_or_default();
+    let leader = server.leader.as_ref().map_or_default(|name| format!(", {name},"));
     let (status, text) = match (upkeep.backups, server.role == Role::Leader) {
         (Some(backups), true) => backups.assess(),
         (None, _) if upkeep.is_for_development => (None, "none are scheduled (--backup-to)".into()),

@@ -56,7 +56,7 @@ pub fn all(view: &View, datacenter: &str, list: &ServiceList, mut budget: usize)
     let names =
         entries.flat_map(|rows| rows.value).filter_map(|row| ServiceName::parse(&row.content.name).ok());
     let steered: BTreeSet<_> = names.map(|name| name.folded()).collect();
-    let called = view.ask(&CalledServices).map(|answer| answer.value).unwrap_or_default();
+    let called = view.ask(&CalledServices).map_or_default(|answer| answer.value);
     let serving = |it: &ServiceSummary| it.count(Status::Passing) + it.count(Status::Warning);
     let has_healthy_sidecar = |name: &ServiceName| {
         let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();

@@ -157,7 +157,7 @@ fn read_response(answer: &proto::AskResponse, began: Duration, at: Duration, wal
         at,
         round_trip,
         ahead_ms: i64::try_from(answer.wall_ms).unwrap_or(i64::MAX).saturating_sub(then),
-        pace: answer.log.as_ref().map(message_pace).unwrap_or_default(),
+        pace: answer.log.as_ref().map_or_default(message_pace),
         stepped_aside: answer.stepped_aside_ms.map(|ago| at.saturating_sub(Duration::from_millis(ago))),
         release: ReleaseRun {
             since: answer.release_since_ms.map(Time),

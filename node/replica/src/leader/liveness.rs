@@ -184,9 +184,7 @@ mod tests {
     fn no_server_has_failed_right_after_a_pause_of_the_leader() {
         let (mut detector, state) = (detector(ms(0)), three());
         assert_eq!(detector.check(&state, &LastContacts::new(), ms(500)), None);
-        let said = first_report(&mut detector, &state, 10_000, |now| {
-            [Some(now.max(10_200)).filter(|_| now >= 10_200), None]
-        });
+        let said = first_report(&mut detector, &state, 10_000, |now| [(now >= 10_200).then_some(now), None]);
         assert_eq!(said, Some((11_050, report(3, MemberStatus::Failed))));
     }
 

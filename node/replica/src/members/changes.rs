@@ -179,7 +179,7 @@ impl Members {
     /// No member has this name, the removal would be unsafe, or it was not done before the deadline.
     pub async fn remove(&self, name: &str, forced: bool, deadline: Instant) -> Result<u64, Error> {
         let roster = self.consensus.roster(self.me.identity.cluster);
-        let members = roster.map(|roster| roster.members).unwrap_or_default();
+        let members = roster.map_or_default(|roster| roster.members);
         let named = members.iter().filter(|(_, member)| member.peer.name == name);
         let counts = named.clone().max_by_key(|(_, member)| member.votes);
         let wish =

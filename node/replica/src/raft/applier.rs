@@ -245,7 +245,7 @@ impl Applier {
     ) {
         let before = self.next.state.index();
         self.next.position = Some(log_id);
-        let batch = entry.map(|entry| self.next.state.apply(entry)).unwrap_or_default();
+        let batch = entry.map_or_default(|entry| self.next.state.apply(entry));
         self.marks.record(before, &self.next.state);
         self.metrics.applied(batch.applied.len());
         self.progress.advance();

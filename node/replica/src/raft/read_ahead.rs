@@ -22,7 +22,7 @@ impl ReadAhead {
     pub(super) fn admit(&self, mut entry: RaftEntry) -> RaftEntry {
         if let EntryPayload::Normal(Payload(commands)) = &mut entry.payload {
             let add = |bytes| Some(bytes + commands.len()).filter(|sum| *sum <= limits::READ_AHEAD_BYTES_MAX);
-            if self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+            if self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
                 *commands = Bytes::new();
             }
         }
@@ -32,7 +32,7 @@ impl ReadAhead {
     /// Subtracts the bytes of applied entries. Those of a start were never added.
     pub(super) fn release(&self, applied_bytes: usize) {
         let subtract = |bytes: usize| Some(bytes.saturating_sub(applied_bytes));
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
     }
 }
 

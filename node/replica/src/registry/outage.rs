@@ -180,7 +180,7 @@ mod tests {
                 self.heard_at = self.now;
             }
             let since = |at: u64| Duration::from_millis(self.now - at);
-            let stall = self.stalled_at.map(since).unwrap_or_default();
+            let stall = self.stalled_at.map_or_default(since);
             self.clock.update(since(0), Delays { silence: Some(since(self.heard_at)), stall, lags: false });
             if let Some(renewals) = self.clock.extensions(&self.state, u64::MAX) {
                 self.apply(Command::Renew(renewals));

@@ -10,7 +10,7 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use spine_fixtures::{
     certificates::{Certificates, KeyFiles},
     clock::ManualClock,
@@ -58,7 +58,7 @@ fn client_config(certificates: &Certificates, shown: Option<&KeyFiles>) -> Clien
     for root in PemFile::new("", &certificates.ca()).certificates().unwrap() {
         roots.add(root).unwrap();
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(spine_net::crypto_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);

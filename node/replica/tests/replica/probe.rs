@@ -469,7 +469,7 @@ impl ResolvesServerCert for Certificate {
 fn acceptor(names: Arc<Mutex<Vec<String>>>) -> TlsAcceptor {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(spine_net::crypto_provider());
     let key = provider.key_provider.load_private_key(key).unwrap();
     let key = Arc::new(CertifiedKey::new(vec![made.cert.der().clone()], key));
     let config = rustls::ServerConfig::builder_with_provider(provider)

@@ -49,7 +49,7 @@ async fn a_follower_that_is_too_far_behind_gets_the_state() {
 
     let registry = cluster.registry(leader);
     let load = tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             write(&*registry, &format!("load{}", number % 50), number.to_string()).await;
             if number % 20 == 0 {
                 // On a busy machine, this takes longer than the deadline of the request. The checkpoint is

@@ -77,7 +77,7 @@ impl Config {
             ("http-addr", endpoint(http.as_ref())),
             ("https-addr", endpoint(https_endpoint)),
             ("metrics-addr", endpoint(metrics.as_ref())),
-            ("tls-min-version", port_tls.map(|tls| tls.min_version).unwrap_or_default().name().to_owned()),
+            ("tls-min-version", port_tls.map_or_default(|tls| tls.min_version).name().to_owned()),
             ("tls-cert", is_set(port_tls.is_some())),
             ("tls-key", is_set(port_tls.is_some())),
             ("http-socket", is_set(http_socket.is_some())),

@@ -32,7 +32,7 @@ impl ServerIdentity {
         let new =
             own_address::find(Some(old)).map_or_else(|| "NEW-ADDRESS".to_owned(), |new| new.to_string());
         let data_dir = self.data_dir().filter(|it| default_data_dir().ok().as_deref() != Some(it));
-        let data_dir = data_dir.map(|it| format!(" --data-dir {}", it.display())).unwrap_or_default();
+        let data_dir = data_dir.map_or_default(|it| format!(" --data-dir {}", it.display()));
         Some(format!(
             "this server advertises {old}, which its machine doesn't have; run there: spine move {new}{data_dir} \
              (if all servers have moved, add --others with their new addresses; if the network translates the \

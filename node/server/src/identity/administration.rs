@@ -194,11 +194,11 @@ impl v1::identities_server::Identities for Administration {
         let authority = status.ca.as_ref().and_then(|ca| open_ca(registry.seal_keys(), ca).ok());
         Ok(Response::new(v1::GetClusterCaResponse {
             generation: status.ca.map_or(0, |ca| ca.generation),
-            fingerprint: authority.map(|authority| authority.fingerprint().to_string()).unwrap_or_default(),
+            fingerprint: authority.map_or_default(|authority| authority.fingerprint().to_string()),
             waiting_for: texts(&status.waiting_for),
             ca_key_known_to: texts(&status.ca_key_known_to),
             seal_key_known_to: texts(&status.seal_key_known_to),
-            recovery_key: identities.recovery().map(|it| it.public_key.clone()).unwrap_or_default(),
+            recovery_key: identities.recovery().map_or_default(|it| it.public_key.clone()),
             rotation: identities.rotation().map(|rotation| v1::KeyRotation {
                 generation: rotation.ca.generation,
                 lacking_seal_key: texts(&lacking_seal_key(registry, rotation)),
@@ -296,7 +296,7 @@ pub(super) fn encode_invitation(state: &State, invitation: &Invitation) -> v1::I
         replace: invitation.replaces,
         revoked: invitation.is_revoked,
         founding: invitation.is_founding,
-        creator: invitation.creator.as_ref().map(|it| it.name.to_string()).unwrap_or_default(),
+        creator: invitation.creator.as_ref().map_or_default(|it| it.name.to_string()),
         exports: texts(&invitation.exports),
     }
 }

@@ -90,7 +90,7 @@ impl v1::enrollment_server::Enrollment for Enrollment {
             authority.roots(!registry.hub().newest().members_with_old_ca().is_empty())
         };
         Ok(Response::new(v1::DescribeResponse {
-            ca_certificates: registry.get().map(roots).unwrap_or_default(),
+            ca_certificates: registry.get().map_or_default(roots),
             name: own.name.clone(),
             peer_address: own.address.clone(),
             has_cluster,
@@ -215,7 +215,7 @@ impl Call<'_> {
             etcd_urls: further(spine_etcd::ADDRESS_NAME),
             peer_addresses: state.members().map(|member| member.peer_address.to_string()).collect(),
             mode: mode.as_str().to_owned(),
-            recovery_key: state.identities().recovery().map(|it| it.public_key.clone()).unwrap_or_default(),
+            recovery_key: state.identities().recovery().map_or_default(|it| it.public_key.clone()),
             restored_ms: authority.restored_at().0,
             vouchers_after_ms: authority
                 .restored_at()

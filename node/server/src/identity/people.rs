@@ -82,15 +82,14 @@ fn describe_known(
     });
     let described = v1::DescribeOperatorResponse {
         identity: operator.map(encode_identity),
-        authority: authority.map(ToString::to_string).unwrap_or_default(),
+        authority: authority.map_or_default(ToString::to_string),
         invitations: invitations.map(|row| encode_invitation(state, row)).collect(),
         tokens: managing.iter().chain(&others).copied().take(TOKENS_LISTED).map(encode_token).collect(),
         tokens_total: (managing.len() + others.len()) as u64,
         invited_operators: invited.map(|it| it.name.to_string()).collect(),
         kept_grants: authority
             .and_then(|name| tables.authorities().get(name))
-            .map(|row| row.content.kept_grants.clone())
-            .unwrap_or_default(),
+            .map_or_default(|row| row.content.kept_grants.clone()),
         unattributed_tokens: all_tokens(tables).filter(is_unattributed).count() as u64,
         authorities: authorities(&|it| is_theirs(&it.creator)),
         unattributed_authorities: authorities(&|it| it.creator.is_none()),

@@ -184,7 +184,7 @@ impl ServerIdentity {
             peer_tls_cert: Some(self.directory.certificate_file()),
             peer_tls_key: Some(self.directory.key_file()),
             peer_tls_ca: Some(self.directory.ca_file()),
-            seal_key: Some(self.seal_key_file()).filter(|_| !has_seal_key),
+            seal_key: (!has_seal_key).then(|| self.seal_key_file()),
             ..Options::default()
         });
         // The plain port is a default only where something else than a certificate guards it.

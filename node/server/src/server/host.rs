@@ -163,7 +163,7 @@ impl spine_native::Host for Host {
             least_mode: self.least_mode.as_str().to_owned(),
             awaits_public_discovery: state.awaits_public_discovery(),
             future_refusals: self.registry.access().future_refusals(),
-            missing_address: missing_address.map(|address| address.to_string()).unwrap_or_default(),
+            missing_address: missing_address.map_or_default(|address| address.to_string()),
             memory: Some(v1::ServerMemory {
                 limit: limit.0,
                 state: state.memory().live,
@@ -185,7 +185,7 @@ impl spine_native::Host for Host {
             rules_known: RULES_KNOWN,
             uptime_ms: millis(self.metrics.uptime()),
             role: role(status.role).into(),
-            leader: status.leader.as_ref().map(ToString::to_string).unwrap_or_default(),
+            leader: status.leader.as_ref().map_or_default(ToString::to_string),
             term: status.term,
             last_log: status.last_log,
             committed: status.committed,

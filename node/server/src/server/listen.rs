@@ -103,8 +103,8 @@ impl Listeners {
     pub(super) fn locations(&self, data_dir: PathBuf) -> ServerLocations {
         let [http, https, metrics, grpc, etcd] =
             [&self.http, &self.https, &self.metrics, &self.grpc, &self.etcd]
-                .map(|listener| listener.as_ref().map(ClientListener::addresses).unwrap_or_default());
-        let dns = self.dns.as_ref().map(DnsListener::addresses).unwrap_or_default();
+                .map(|listener| listener.as_ref().map_or_default(ClientListener::addresses));
+        let dns = self.dns.as_ref().map_or_default(DnsListener::addresses);
         let mut further = Vec::new();
         let mut first = |option, addresses: Vec<SocketAddr>| {
             further.extend(addresses.iter().skip(1).map(|address| (option, *address)));

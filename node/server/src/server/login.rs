@@ -216,8 +216,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
         let is_word = |text: &&str| {
             text.len() <= 40 && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
         };
-        let reason =
-            json["error"].as_str().filter(is_word).map(|word| format!(" ({word})")).unwrap_or_default();
+        let reason = json["error"].as_str().filter(is_word).map_or_default(|word| format!(" ({word})"));
         // The word is often the same for many causes.
         let description = json["error_description"]
             .as_str()
@@ -357,7 +356,7 @@ mod tests {
 
     fn behind(proxy: &str) -> LoginClient {
         LoginClient {
-            proxies: Matcher::builder().all(proxy.to_owned()).no(".internal.test").build(),
+            proxies: Matcher::builder().all(proxy.to_owned()).no(".internal.test").build_strict().unwrap(),
             ..client()
         }
     }

@@ -71,7 +71,7 @@ pub(super) fn of_node(
     };
     let http = advertised(config.http.as_ref(), locations.http);
     let grpc = advertised(config.grpc.as_ref(), locations.grpc);
-    let text = |address: Option<&HostPort>| address.map(ToString::to_string).unwrap_or_default().into();
+    let text = |address: Option<&HostPort>| address.map_or_default(ToString::to_string).into();
     let https = config.https.as_ref().map(|https| &https.endpoint);
     let https = advertised(https, locations.https);
     let dns = advertised(config.dns.endpoint.as_ref(), locations.dns);

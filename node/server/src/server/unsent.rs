@@ -142,7 +142,7 @@ impl Backlog {
     /// Counts bytes as the connection's own, if there is room for them.
     fn take_own(&self, bytes: usize) -> bool {
         let added = |own: usize| Some(own + bytes).filter(|sum| *sum <= CONNECTION_UNSENT_BYTES);
-        self.own_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, added).is_ok()
+        self.own_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, added).is_ok()
     }
 }
 

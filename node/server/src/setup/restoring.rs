@@ -128,7 +128,7 @@ impl Restoring {
         let rng = world.rng.clone();
         let keys = SealKeys::new(keys.collect(), move || rng.bits());
         let authority = open_ca(&keys, ca).map_err(|_| {
-            let id = sealing_key(&ca.sealed).map(|id| id.to_string()).unwrap_or_default();
+            let id = sealing_key(&ca.sealed).map_or_default(|id| id.to_string());
             self.mismatch(&format!(
                 "it lacks the sealing key {id}. Either it is of another cluster, or that key was made by hand: then name \
                  its file with --seal-key"

@@ -30,7 +30,7 @@ async fn send(
     path: &str,
     body: String,
 ) -> reqwest::Result<(u16, String)> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = spine_net::crypto_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(PATIENCE).build()?;
     let response = client.request(method, format!("http://{address}{path}")).body(body).send().await?;
     Ok((response.status().as_u16(), response.text().await?))

@@ -34,7 +34,7 @@ fn config(mode: Mode, file: &str) -> Config {
 }
 
 fn request(method: Method, address: SocketAddr, path: &str) -> reqwest::RequestBuilder {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = spine_net::crypto_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(PATIENCE).build();
     client.unwrap().request(method, format!("http://{address}/v1/{path}"))
 }

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName, version::TLS12};
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName, version::TLS12};
 use spine_fixtures::wait::until_true;
 use spine_replica::{World, limits::HANDSHAKE_TIME_MAX};
 use spine_server::{
@@ -87,7 +87,7 @@ impl TestCertificates {
 
     /// Connects as a client that trusts only the root, and offers the protocols in `alpn`.
     async fn connect(&self, server: &Server, alpn: &[&[u8]]) -> io::Result<TlsStream<TcpStream>> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(spine_net::crypto_provider()))
             .with_safe_default_protocol_versions()
             .unwrap();
         let mut config = builder.with_root_certificates(self.roots.clone()).with_no_client_auth();
@@ -192,7 +192,7 @@ async fn a_new_certificate_serves_without_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_1_2_is_accepted_unless_the_lowest_version_is_1_3() {
     let certified = TestCertificates::new();
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(spine_net::crypto_provider()));
     let builder = builder.with_protocol_versions(&[&TLS12]).unwrap();
     let old = Arc::new(builder.with_root_certificates(certified.roots.clone()).with_no_client_auth());
     for (tls_min_version, is_accepted) in [(None, true), (Some(TlsVersion::Tls13), false)] {
@@ -394,7 +394,7 @@ async fn ask_as_host(
     agent_token: &str,
     body: Vec<u8>,
 ) -> (u16, http::HeaderMap, Vec<u8>) {
-    let _ = ring::default_provider().install_default();
+    let _ = spine_net::crypto_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
     let request = client.request(method, format!("http://{}{path}", server.locations().http.unwrap()));
     let request = request.header(spine_consul::HOST, "web1").header(spine_consul::AGENT_TOKEN, agent_token);

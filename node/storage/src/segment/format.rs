@@ -163,7 +163,7 @@ impl Seal {
     fn checksum(self, epoch: u64, offset: u64, bytes: &[u8]) -> u32 {
         let mut place = [0; 32];
         let numbers = [self.salt, self.generation, epoch, offset];
-        for (field, number) in place.chunks_exact_mut(8).zip(numbers) {
+        for (field, number) in place.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
             field.copy_from_slice(&number.to_le_bytes());
         }
         crc32c::crc32c_append(crc32c::crc32c(&place), bytes)

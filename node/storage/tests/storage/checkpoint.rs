@@ -217,7 +217,7 @@ fn bounds_and_order_of_chunks_are_kept() {
                 Ok(())
             })
             .unwrap();
-        assert!(found == largest);
+        assert_eq!(found, largest);
     });
 }
 

@@ -109,7 +109,7 @@ async fn every_field_is_read_as_written_and_can_be_written_back() {
     let AccessToken { secret, create_index, modify_index, .. } =
         objects.write(sent.clone()).await.unwrap().object;
     let read: AccessToken = read_and_write_back(&client, ObjectKind::Token, &sent.accessor_id).await;
-    assert!(read == AccessToken { created_ms: NOW * 1000, create_index, modify_index, ..sent });
+    assert_eq!(read, AccessToken { created_ms: NOW * 1000, create_index, modify_index, ..sent });
 
     let target = v1::prepared_query_failover::Target { peer: String::new(), datacenter: "dc2".into() };
     let sent = PreparedQueryDefinition {
@@ -132,8 +132,9 @@ async fn every_field_is_read_as_written_and_can_be_written_back() {
     let PreparedQueryDefinition { id, create_index, modify_index, .. } = written.object;
     let read: PreparedQueryDefinition = read_and_write_back(&client, ObjectKind::PreparedQuery, "q").await;
     let token = String::new();
-    assert!(
-        read == PreparedQueryDefinition { id, token, has_token: true, create_index, modify_index, ..sent }
+    assert_eq!(
+        read,
+        PreparedQueryDefinition { id, token, has_token: true, create_index, modify_index, ..sent }
     );
 }
 

@@ -104,7 +104,7 @@ fn conditions(options: &Options) -> BenchResult<String> {
     let model = models.find_map(|line| line.split_once(": "));
     let others = [("rnacos", &options.rnacos), ("previous release", &options.previous_release)];
     let others = others
-        .map(|(name, program)| program.as_ref().map(|it| format!("\n- {name}: {it}")).unwrap_or_default())
+        .map(|(name, program)| program.as_ref().map_or_default(|it| format!("\n- {name}: {it}")))
         .concat();
     Ok(format!(
         "- Spine: {}\n- peer: {}{others}\n- size: {}{}\n- machine: {} cores ({}), Linux {}, data in {}",

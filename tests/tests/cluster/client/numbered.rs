@@ -41,7 +41,7 @@ impl Registry for Forgetful {
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, ApiError> {
         let applied = self.local.propose(cx, command).await;
         let forgets = |left: usize| left.checked_sub(1);
-        match self.forgets.fetch_update(Ordering::Relaxed, Ordering::Relaxed, forgets) {
+        match self.forgets.try_update(Ordering::Relaxed, Ordering::Relaxed, forgets) {
             Ok(_) => Err(ApiError::Unknown("the answer was lost".into())),
             Err(_) => applied,
         }

@@ -35,7 +35,6 @@ const LOADS: [&str; 4] = [
 ];
 
 /// Builds a counting binary, runs the benchmarks on it, and returns the path of the profile.
-#[expect(clippy::print_stderr, reason = "a warning for the person who builds")]
 pub(super) fn record_profile(build: &Build<'_>) -> io::Result<PathBuf> {
     if let Some(name) =
         ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"].iter().find(|name| env::var_os(name).is_some())

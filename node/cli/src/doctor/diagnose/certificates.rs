@@ -74,7 +74,7 @@ pub(super) fn cluster_ca(facts: &ClusterFacts) -> Vec<Finding> {
         Err(obstacle) => return not_answered(CHECK, obstacle),
     };
     let waits =
-        || Some(format!("it waits for {}", ca.waiting_for.join(", "))).filter(|_| !ca.waiting_for.is_empty());
+        || (!ca.waiting_for.is_empty()).then(|| format!("it waits for {}", ca.waiting_for.join(", ")));
     let former = Some(crate::cluster_ca::former_servers(ca)).filter(|servers| !servers.is_empty());
     let problems = [
         crate::rotate::step(ca).or_else(waits).map(|step| {

@@ -124,7 +124,7 @@ impl<'a> Draft<'a> {
         let invitation = identities.invitations().find(|row| row.has_admitted(&server.name, server.key));
         let identity = Identity {
             policies: vec![GLOBAL_MANAGEMENT.into()],
-            invitation: invitation.map(|row| row.id.clone()).unwrap_or_default(),
+            invitation: invitation.map_or_default(|row| row.id.clone()),
             ca_generation,
             ..self.new_identity(server)?
         };
@@ -214,7 +214,7 @@ impl<'a> Draft<'a> {
             joined: newcomer.now,
             datacenter: newcomer.datacenter.clone(),
             has_predecessor: predecessor.is_some(),
-            predecessors: predecessor.map(|earlier| self.line_of(earlier)).unwrap_or_default(),
+            predecessors: predecessor.map_or_default(|earlier| self.line_of(earlier)),
             ..Identity::default()
         })
     }

@@ -114,7 +114,7 @@ async fn response(call: &Call, view: Option<&TokenWithLinks>) -> HandlerResult {
         return Ok(only_found(call, view.map(wire), &missing));
     }
     let settings = call.query_local(&GovernanceStatus).await?.settings;
-    let policies = view.map(builtin::all_policies).unwrap_or_default();
+    let policies = view.map_or_default(builtin::all_policies);
     let expanded = view.map(|view| ExpandedWire {
         policies: policies.iter().map(|row| shown::policy(row)).collect(),
         roles: view.roles.iter().map(|row| shown::role(row, |id| builtin::policy_of(view, id))).collect(),

@@ -64,7 +64,7 @@ fn itself_as_server(call: &Call, members: &[MemberView]) -> Result<serde_json::V
     // The right to read the agent covers the metadata of its node.
     let view = call.registry().newest_view(&Context::new(Dialect::Internal));
     let node = view.ask(&NodeServices { node: name.as_str().into() })?.value;
-    let meta = node.map(|found| found.node.definition.meta.clone()).unwrap_or_default();
+    let meta = node.map_or_default(|found| found.node.definition.meta.clone());
     let mut wire = description(name, own, call.datacenter(), &call.settings().version);
     wire["Stats"] = stats(&status, members);
     wire["Meta"] = json!(meta);

@@ -140,7 +140,7 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     let keep = call.filter(&SERVICE)?;
     let query = NodeServices { node: call.node()?.as_str().into() };
     let found = call.query_agent(&query).await?;
-    let mut instances: Vec<Arc<Instance>> = found.value.map(|node| node.instances).unwrap_or_default();
+    let mut instances: Vec<Arc<Instance>> = found.value.map_or_default(|node| node.instances);
     instances.extend(call.registered_here().await?.into_iter().map(|endpoint| endpoint.instance));
     instances.sort_by(|a, b| a.service.id.cmp(&b.service.id));
     instances.retain(|instance| {

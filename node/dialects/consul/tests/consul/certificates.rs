@@ -10,7 +10,6 @@ use http::Request;
 use http_body_util::BodyExt;
 use rustls::{
     RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, UnixTime, pem::PemObject},
     server::WebPkiClientVerifier,
 };
@@ -68,7 +67,7 @@ impl Mesh {
         let (mut trusted, chain) = (RootCertStore::empty(), parse(&leaf.chain_pem));
         trusted.add_parsable_certificates(parse(roots));
         let verifier =
-            WebPkiClientVerifier::builder_with_provider(trusted.into(), ring::default_provider().into());
+            WebPkiClientVerifier::builder_with_provider(trusted.into(), spine_net::crypto_provider().into());
         let now = UnixTime::since_unix_epoch(Duration::from_millis(self.view().wall().0));
         verifier.build().unwrap().verify_client_cert(&chain[0], &chain[1..], now).is_ok()
     }

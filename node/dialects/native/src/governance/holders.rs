@@ -117,9 +117,9 @@ pub(super) fn explanation(decision: &Decision) -> v1::ExplainResponse {
     let refusal = decision.reason.row();
     v1::ExplainResponse {
         allowed: decision.allowed,
-        code: refusal.map(|row| row.code.to_owned()).unwrap_or_default(),
-        explanation: refusal.map(|row| row.meaning.to_owned()).unwrap_or_default(),
-        rule: decision.rule.as_ref().map(ToString::to_string).unwrap_or_default(),
+        code: refusal.map_or_default(|row| row.code.to_owned()),
+        explanation: refusal.map_or_default(|row| row.meaning.to_owned()),
+        rule: decision.rule.as_ref().map_or_default(ToString::to_string),
     }
 }
 
@@ -177,7 +177,7 @@ fn with_token(described: v1::WhoAmIResponse, tables: &Governance, token: Token) 
         description: token.description.to_string(),
         policies,
         roles: roles.iter().map(|row| row.content.name.to_string()).collect(),
-        auth_method: token.origin.as_ref().map(|origin| origin.method.to_string()).unwrap_or_default(),
+        auth_method: token.origin.as_ref().map_or_default(|origin| origin.method.to_string()),
         ..described
     }
 }

@@ -111,7 +111,7 @@ pub fn check(definition: &CheckDefinition, details: &CheckDetails) -> v1::CheckD
         id: definition.id.to_string(),
         name: definition.name.to_string(),
         notes: definition.notes.to_string(),
-        instance: definition.service.as_ref().map(ToString::to_string).unwrap_or_default(),
+        instance: definition.service.as_ref().map_or_default(ToString::to_string),
         judges_node: definition.service.is_none(),
         status: definition.status.map_or(v1::Status::Unspecified, status).into(),
         kind: check_kind(&definition.kind, details),
@@ -140,8 +140,8 @@ fn shows_secrets(kind: &CheckKind, details: &CheckDetails) -> bool {
 fn check_kind(kind: &CheckKind, details: &CheckDetails) -> Option<Kind> {
     match kind {
         CheckKind::External if details.is_alias() => Some(Kind::Alias(v1::AliasCheck {
-            instance: details.alias_service.as_ref().map(ToString::to_string).unwrap_or_default(),
-            node: details.alias_node.as_ref().map(ToString::to_string).unwrap_or_default(),
+            instance: details.alias_service.as_ref().map_or_default(ToString::to_string),
+            node: details.alias_node.as_ref().map_or_default(ToString::to_string),
         })),
         CheckKind::External if details.monitor.is_empty() && details.monitor_kind.is_empty() => None,
         CheckKind::External => Some(Kind::External(v1::ExternalCheck {

@@ -151,7 +151,7 @@ async fn secrets_are_listed_in_pages_without_values() {
     let mut listed = Vec::new();
     loop {
         let request = v1::ListSecretsRequest {
-            after: listed.last().map(|(name, _): &(String, u64)| name.clone()).unwrap_or_default(),
+            after: listed.last().map_or_default(|(name, _): &(String, u64)| name.clone()),
             limit: 1,
             ..v1::ListSecretsRequest::default()
         };

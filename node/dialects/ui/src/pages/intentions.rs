@@ -214,7 +214,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
                 |_| decision.piece().into(),
                 |called| decision.with_button(visit, &intention.source, &called)
             ),
-            permissions.map(|all| permission_lines(all)).unwrap_or_default(),
+            permissions.map_or_default(|all| permission_lines(all)),
             description.map(|words| wrapped(excerpt(words))),
         ]
     });

@@ -40,7 +40,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         }
         let answer = visit.view.ask(&MeshEndpoints((*name).clone())).ok();
         let is_complete = answer.as_ref().is_some_and(|answer| !answer.is_restricted);
-        let endpoints = answer.map(|answer| answer.value).unwrap_or_default();
+        let endpoints = answer.map_or_default(|answer| answer.value);
         counted.set(counted.get() + endpoints.len());
         let proxies = || endpoints.iter().filter_map(|it| Some((it, it.instance.details.proxy.as_ref()?)));
         let tally = Tally::of(proxies().map(|(endpoint, _)| visit.condition(endpoint)));

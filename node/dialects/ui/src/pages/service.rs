@@ -61,7 +61,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     if shares.as_ref().is_some_and(|shares| shares.source == ShareSource::Split) {
         page.actions.extend(Repair::Split(name.clone()).offer(visit, "Change the split…"));
     }
-    let unserved = shares.as_ref().map(|shares| unserved(visit, name, shares)).unwrap_or_default();
+    let unserved = shares.as_ref().map_or_default(|shares| unserved(visit, name, shares));
     if !unserved.is_empty() && verdict.status <= Some(Condition::Maintenance) {
         let headline = "A share of the traffic has no healthy instance".to_owned();
         let detail =
@@ -132,7 +132,7 @@ fn verdict(visit: &Visit, tally: Tally, instances: &[InstanceWithSidecar<'_>]) -
     };
     let culprit =
         worst.sidecar.filter(|_| visit.condition(worst.endpoint) != condition).unwrap_or(worst.endpoint);
-    let check = worst.checks().first().map(|check| check_line(visit, check)).unwrap_or_default();
+    let check = worst.checks().first().map_or_default(|check| check_line(visit, check));
     let remedy = drain_buttons(visit, if condition.is_failure() { worst.endpoint } else { culprit });
     let all = counted(tally.total(), "instance");
     Verdict {

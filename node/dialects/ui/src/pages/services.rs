@@ -117,8 +117,8 @@ pub(super) fn add_table(
             health(service.condition()),
             service_link(&service.own.name),
             visit.tally(service.own).with_bar(),
-            service.sidecars.map(|sidecars| visit.tally(sidecars)).unwrap_or_default().pieces(),
-            known_shares(visit, service.own, is_partial).map(|shares| traffic(&shares)).unwrap_or_default(),
+            service.sidecars.map_or_default(|sidecars| visit.tally(sidecars)).pieces(),
+            known_shares(visit, service.own, is_partial).map_or_default(|shares| traffic(&shares)),
             first_tags(&service.own.tags)
         ]
     });
@@ -213,7 +213,7 @@ pub(super) fn add_first_step(
     let server = visit.ask(&OneMember(visit.status.name.clone()))?;
     let address =
         server.map(|server| server.member.grpc_address.clone()).filter(|address| !address.is_empty());
-    let option = address.map(|address| format!(" --addr {address}")).unwrap_or_default();
+    let option = address.map_or_default(|address| format!(" --addr {address}"));
     page.heading("Register a service");
     page.paragraph(text(
         "Only the servers themselves are registered. Use any client of Consul, or this command:",

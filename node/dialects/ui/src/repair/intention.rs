@@ -41,7 +41,7 @@ fn change(
     caller: &ServiceName,
     action: &str,
 ) -> Result<Change, String> {
-    let mut entry = row.map(|row| Intentions::parse(&row.content.text)).unwrap_or_default();
+    let mut entry = row.map_or_default(|row| Intentions::parse(&row.content.text));
     let position = entry.sources.iter().position(|source| source.name.eq_ignore_ascii_case(caller.as_str()));
     let position = position.unwrap_or_else(|| {
         entry.sources.push(Source { name: caller.to_string(), ..Source::default() });

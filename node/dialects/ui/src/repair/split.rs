@@ -168,7 +168,7 @@ fn health(visit: &Visit, own: &str, split: &Split) -> TargetHealth {
 
 fn resolver(visit: &Visit, service: &str) -> Resolver {
     let row = visit.ask(&entry::<Resolver>(service)).ok().flatten();
-    row.map(|row| Resolver::parse(&row.content.text)).unwrap_or_default()
+    row.map_or_default(|row| Resolver::parse(&row.content.text))
 }
 
 fn entry<T: Editable>(service: &str) -> OneConfigEntry {

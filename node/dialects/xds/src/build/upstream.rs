@@ -129,7 +129,7 @@ struct Destination<'a> {
 impl<'a> Builder<'a> {
     fn settings<S: Default>(&self, kind: ConfigKind, service: &str, parse: fn(&ConfigEntry) -> S) -> S {
         let row = self.config.entries.get(&ConfigKey::new(kind, service));
-        row.map(|row| parse(&row.content)).unwrap_or_default()
+        row.map_or_default(|row| parse(&row.content))
     }
 
     fn passes_web_sockets(&self) -> bool {

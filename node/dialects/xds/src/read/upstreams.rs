@@ -118,7 +118,7 @@ impl SharedUpstream {
         let domain = TrustDomain { name: found.trust_domain, datacenter: datacenter.clone() };
         let mesh = view.ask(&OneConfigEntry(ConfigKey::new(ConfigKind::Mesh, "mesh")))?;
         interest.extend(mesh.interest);
-        let tls = mesh.value.map(|row| Mesh::of(&row.content).tls).unwrap_or_default();
+        let tls = mesh.value.map_or_default(|row| Mesh::of(&row.content).tls);
         Ok(found.chain.map(|chain| UpstreamConfig { chain, entries, domain, tls, interest }))
     }
 

@@ -72,7 +72,7 @@ fn an_outage_names_its_cause_and_a_command() {
     let told = |upstream, states, entry: Value, service| {
         let server = server(upstream, states);
         server.configure(&entry).unwrap();
-        judged(&server, service).0.map(|outage| outage.to_string()).unwrap_or_default()
+        judged(&server, service).0.map_or_default(|outage| outage.to_string())
     };
     let [healthy, gone, failing, drained, without_sidecar, drained_sidecar] = STATES;
     let none = || json!({"Kind": "service-defaults", "Name": "api", "Protocol": "grpc"});

@@ -97,8 +97,8 @@ pub fn shown(row: &StoredRow<PreparedQuery>) -> Stored<model::PreparedQuery> {
     let object = model::PreparedQuery {
         id: query.id.to_string(),
         name: query.name.to_string(),
-        session: query.session.map(|lease| Uuid::from_u128(lease.0).to_string()).unwrap_or_default(),
-        token: query.token.map(|_| HIDDEN.to_owned()).unwrap_or_default(),
+        session: query.session.map_or_default(|lease| Uuid::from_u128(lease.0).to_string()),
+        token: query.token.map_or_default(|_| HIDDEN.to_owned()),
         template: template.unwrap_or_default(),
         service: shown_service(&query.target),
         dns: QueryDns { ttl: query.dns_ttl_text.to_string() },

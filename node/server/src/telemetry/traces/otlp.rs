@@ -58,7 +58,7 @@ impl Collector {
                 "name": span.name,
                 "traceId": format!("{:032x}", span.context.trace),
                 "spanId": format!("{:016x}", span.context.span),
-                "parentSpanId": span.parent.map(|id| format!("{id:016x}")).unwrap_or_default(),
+                "parentSpanId": span.parent.map_or_default(|id| format!("{id:016x}")),
                 "kind": if span.is_request { KIND_SERVER } else { KIND_INTERNAL },
                 "startTimeUnixNano": nanoseconds(span.during.start),
                 "endTimeUnixNano": nanoseconds(span.during.end),

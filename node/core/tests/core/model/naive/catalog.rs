@@ -195,7 +195,7 @@ impl Model {
             sent: Some(register.clone()),
             heartbeat: before.as_ref().and_then(|row| row.heartbeat.clone()),
             registered_again: before.as_ref().map_or(0, |row| row.registered_again),
-            through: before.as_ref().map(|row| row.through.clone()).unwrap_or_default(),
+            through: before.as_ref().map_or_default(|row| row.through.clone()),
             is_of_catalog: before.as_ref().map_or(
                 self.level() >= 8
                     && register.existing == ExistingChecks::Overwrite
