@@ -9,8 +9,6 @@
 //!
 //! All install Python packages by name. Run by `cargo x compat`.
 
-#![expect(clippy::print_stderr, reason = "what the demo prints belongs to what a failed test shows")]
-
 use std::{
     fs,
     io::{BufRead, BufReader, Write},

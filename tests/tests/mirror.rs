@@ -1,8 +1,6 @@
 //! `spine mirror` between Spine and a real etcd, a real Consul, and a second Spine that stands in for Consul.
 //! Run by `cargo x compat`.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
-
 #[path = "mirror/exposure.rs"]
 mod exposure;
 #[path = "mirror/import.rs"]

@@ -4,8 +4,6 @@
 //!
 //! Run by `cargo x outside`. Cargo reads the last commit, not the files of the checkout.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 use std::{
     fs,
     path::{Path, PathBuf},

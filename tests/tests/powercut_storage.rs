@@ -340,7 +340,7 @@ impl WriteWorkload for LogWork {
         let term = start.last.map_or(1, |last| last.term + 1);
         let mut next = start.last.map_or(0, |last| last.index + 1);
         let (sender, room) = mpsc::sync_channel(2 * IN_FLIGHT);
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             if number >= IN_FLIGHT as u64 {
                 room.recv().unwrap();
             }
@@ -434,7 +434,7 @@ impl WriteWorkload for CheckpointWork {
         let newest = engine.newest_verified(&mut Self::verify).unwrap();
         let first = newest.map_or(1, |newest| newest.header.log_index + 1);
         let mut bytes = 0;
-        for log_index in first.. {
+        for log_index in first..u64::MAX {
             println!("sent {log_index}");
             let header = Header { log_index, meta: Bytes::from_static(b"powercut") };
             let mut chunks = (0..CHUNKS).map(|number| {

@@ -5,8 +5,6 @@
 //! `journalctl` and `spine`. The first block of a page sets the variables that differ between installations;
 //! the test uses the machine's values instead. The full disk needs root; run by `cargo x faults`.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{
     collections::BTreeMap,
     fs,

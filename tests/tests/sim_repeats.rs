@@ -3,8 +3,6 @@
 //!
 //! Run by `cargo x sim`, which builds with `--cfg tokio_unstable`.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 use std::{process::Command, thread};
 
 use spine_tests::spine_process::example;

@@ -5,8 +5,6 @@
 //! A disk is stopped by freezing its file system, on which every write then waits. It is slowed down by
 //! freezing it again and again. Needs root: run by `cargo x faults`.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{
     path::{Path, PathBuf},
     process::Command,

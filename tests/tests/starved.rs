@@ -4,8 +4,6 @@
 //!
 //! Needs root: run by `cargo x faults`.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::{
     fs,
     process::{Child, Command},

@@ -6,8 +6,6 @@
 //! `SPINE_SEEDS=2..30` chooses the seeds. A seed decides the faults and the choices of each task, but not their
 //! timing, so a failure may need several runs to repeat.
 
-#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a test")]
-
 mod calls;
 mod dice;
 mod faults;

@@ -5,8 +5,6 @@
 //! that the suite hasn't made. No call may be unused in all suites, so a new version of a library fails here
 //! until its new calls have checks.
 
-#![expect(clippy::print_stdout, reason = "what the clients say is the result")]
-
 use std::{
     collections::BTreeSet,
     io::Write,

@@ -1,7 +1,5 @@
 //! Programs that carry Spine, as `docs/embedding.md` describes them.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 mod blocked;
 mod habits;
 mod hosts;

@@ -1,7 +1,5 @@
 //! Commands of etcdctl for keys, watches, leases, locks, elections and users.
 
-#![expect(clippy::print_stdout, reason = "the version of the client is part of the result")]
-
 use spine_testbed::process::{Process, Signal};
 use spine_tests::wait;
 

@@ -3,8 +3,6 @@
 //! The clients are installed by name, with the versions locked in `tests/compat/etcd/`, or as packages of the
 //! system. With `--nocapture`, each library prints its version and the number of checks that passed.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 mod commands;
 mod curl;
 mod faults;

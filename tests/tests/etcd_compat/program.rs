@@ -15,8 +15,6 @@
 //! The program gets an empty line on its standard input when a request is carried out. It may go on working
 //! until then.
 
-#![expect(clippy::print_stdout, reason = "the output of the clients is the result")]
-
 use std::{
     collections::BTreeSet,
     io::{BufRead, BufReader, Write},

@@ -1,9 +1,6 @@
 //! Kubernetes' own programs with Spine: the move of `docs/kubernetes.md`, the sync, and the Helm chart. The tests need
 //! root, and install the programs from conda-forge.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
-#![expect(clippy::print_stdout, reason = "a failed test shows the requests that were repeated")]
-
 mod api;
 mod chart;
 mod cluster;

@@ -3,9 +3,6 @@
 //!
 //! Needs root: run by `cargo x faults`. The figures of a debug build on a busy machine mean little.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-#![expect(clippy::print_stdout, reason = "its figures are part of what it shows")]
-
 mod counter;
 mod grown;
 mod restored;

@@ -117,7 +117,7 @@ impl Journal {
             let show =
                 |peak: &Peak| format!("{}{}", peak.bytes / MIB, if peak.is_over_limit { '!' } else { ' ' });
             row(step.name, &took.as_secs().to_string(), &|process| {
-                step.peaks.get(process).map(show).unwrap_or_default()
+                step.peaks.get(process).map_or_default(show)
             });
         }
         text

@@ -36,8 +36,6 @@
 //! | `SPINE_MEMORY_SPARE=1` | a process that passes its limit is reported, and killed only at 4 GiB |
 //! | `SPINE_BIN=FILE` | binary under test. One without `--memory-limit` gets the state that the limit should hold |
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "all of this is tests")]
-
 mod calls;
 mod commands;
 mod fill;

@@ -370,7 +370,7 @@ impl Answer {
             }
             Status::Grpc(_) => {
                 let status = tonic::Status::from_header_map(&self.fields);
-                status.map(|status| status.message().to_owned()).unwrap_or_default()
+                status.map_or_default(|status| status.message().to_owned())
             }
             Status::Dns(_) | Status::Broken | Status::Stuck => self.error.clone(),
         }

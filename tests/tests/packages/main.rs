@@ -3,8 +3,6 @@
 //! They contain the binary of `SPINE_BIN`: the debug build in `cargo x compat`, and the static one before a
 //! release. The tests need root and programs of others, but no Docker.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
-
 mod apt;
 mod chart;
 mod compose;

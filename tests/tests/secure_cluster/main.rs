@@ -6,8 +6,6 @@
 //! |---|---|
 //! | `SPINE_CERTIFICATE_SECONDS=120` | lifetime of the certificates that renew under load; 10 by default |
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "all of this is tests")]
-
 mod capture;
 mod founding;
 mod joining;

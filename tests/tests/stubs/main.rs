@@ -2,8 +2,6 @@
 //!
 //! The commands and the Python code are taken from `docs/grpc.md`, so the page has what is tested.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 mod generate;
 mod recipes;
 

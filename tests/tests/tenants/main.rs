@@ -23,8 +23,6 @@
 //! | `SPINE_LEAVE_OUT='spine-request,PUT /v1/txn'` | headers and routes that A doesn't send, to narrow down a finding |
 //! | `SPINE_EXCHANGES=DIR` | directory for a file with each of A's requests and its answer |
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "all of this is tests")]
-
 mod founded;
 mod marks;
 mod messages;

@@ -5,9 +5,6 @@
 //! `tests/upgrade/releases.toml` names the releases. Run by `cargo x upgrade`, which builds them from the
 //! history.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-#![expect(clippy::print_stdout, reason = "what was done is part of what it shows")]
-
 mod governed;
 mod secure;
 
