@@ -52,6 +52,13 @@ fn build_context(place: &Path) -> PathBuf {
     let libraries = Command::new("ldd").arg(spine).output().unwrap().stdout;
     for word in String::from_utf8_lossy(&libraries).split_whitespace() {
         if let Some(path) = word.strip_prefix('/') {
+            // The image has no list of other folders, such as that of a newer compiler's libraries.
+            let is_usual = path.starts_with("lib");
+            let path = if is_usual {
+                path.into()
+            } else {
+                Path::new("lib").join(Path::new(path).file_name().unwrap())
+            };
             package::copy(Path::new(word), &context.join("root-files").join(path), package::PROGRAM).unwrap();
         }
     }
