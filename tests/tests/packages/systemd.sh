@@ -117,10 +117,12 @@ purge() {
 
 # upgrade_machine MACHINE UNIT: the package asks no question, and leaves the restart to the operator.
 upgrade_machine() {
-    local process="/proc/\$(systemctl show --value --property MainPID $2)" settings
-    settings=$(on "$1" 'cat /etc/spine/spine.toml /etc/default/spine-agent | sha256sum')
+    local process="/proc/\$(systemctl show --value --property MainPID $2)" settings files=/etc/default/spine-agent
+    # A host doesn't use the server's file, which dpkg replaces there.
+    [ "$2" = spine-agent ] || files+=' /etc/spine/spine.toml'
+    settings=$(on "$1" "cat $files | sha256sum")
     expect 'systemctl try-restart spine spine-agent' "$1" 'apt-get install --yes /srv/new/spine_*.deb </dev/null'
-    expect "$settings" "$1" 'cat /etc/spine/spine.toml /etc/default/spine-agent | sha256sum'
+    expect "$settings" "$1" "cat $files | sha256sum"
     expect '^no$' "$1" "systemctl show --value --property NeedDaemonReload $2"
     on "$1" "[ ! $process/exe -ef /usr/bin/spine ] && systemctl is-active $2"
     on "$1" "systemctl try-restart spine spine-agent; [ $process/exe -ef /usr/bin/spine ]"
