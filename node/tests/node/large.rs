@@ -47,7 +47,7 @@ fn a_long_list_is_printed_like_a_short_one() {
     // Neither shows in an export that has begun.
     let mut changes = vec!["kv delete k/the-longest".to_owned(), "kv put k/new 1".to_owned()];
     let exported = site.run("kv export k/", TOKEN, b"", |_| change(&site, &mut changes));
-    assert_eq!(exported, export);
+    assert!(exported == export, "the export differs from the imported one");
     site.spine("kv put k/the-longest 1");
 
     let listed: Value = serde_json::from_str(&site.spine("kv list k/ -o json")).unwrap();

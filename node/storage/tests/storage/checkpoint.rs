@@ -217,7 +217,7 @@ fn bounds_and_order_of_chunks_are_kept() {
                 Ok(())
             })
             .unwrap();
-        assert_eq!(found, largest);
+        assert!(found == largest, "the value that was read differs");
     });
 }
 

@@ -89,7 +89,7 @@ async fn a_long_list_is_sent_from_one_state_and_equals_its_rows() {
     served.put(&format!("/v1/kv/{:03}", VALUES - 1), b"newer".into()).await;
     for response in responses {
         assert!(response.headers().contains_key("x-consul-index"));
-        assert_eq!(text(response).await, expected);
+        assert!(text(response).await == expected, "the response differs");
     }
     assert_eq!(served.memory.used(Use::Responses), 0);
 }
