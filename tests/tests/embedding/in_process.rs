@@ -15,10 +15,10 @@ use spine_node::{
 use crate::{refusal, spine};
 
 /// Deadline of calls on a machine that compiles.
-const WITHIN: Duration = Duration::from_secs(30);
+pub(crate) const WITHIN: Duration = Duration::from_secs(30);
 
 /// Options of a server without a port for clients.
-fn without_ports(directory: &Path) -> Options {
+pub(crate) fn without_ports(directory: &Path) -> Options {
     Options {
         name: Some("n1".into()),
         data_dir: Some(directory.join("data")),

@@ -7,6 +7,7 @@ mod in_process;
 mod manners;
 mod node_alone;
 mod secure_node;
+mod wrong_clock;
 
 use std::{path::Path, process::Command};
 

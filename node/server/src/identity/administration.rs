@@ -57,7 +57,7 @@ impl Administration {
         let state = self.state_for_change(cx).await?;
         let keeper = self.keeper.as_ref().ok_or_else(unsupported)?;
         let (role, secret) = (decode_role(request.role())?, InvitationSecret::random());
-        let invitation = decode_invitation(&state, &request, &secret, keeper.world.clock.wall())?;
+        let invitation = decode_invitation(&state, &request, &secret, keeper.wall(&*self.registry))?;
         self.propose(cx, IdentityChange::Invite(invitation.clone())).await?;
         let text = spine_identity::Invitation {
             role,

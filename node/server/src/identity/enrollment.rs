@@ -67,7 +67,7 @@ impl Enrollment {
         let claim =
             proof.and_then(verify_proof).ok_or_else(|| invalid("the proof isn't signed with its key"))?;
         let newcomer =
-            newcomer(&claim, registry.status().datacenter, keeper.world.clock.wall(), &*keeper.world.rng);
+            newcomer(&claim, registry.status().datacenter, keeper.wall(&**registry), &*keeper.world.rng);
         let newcomer =
             newcomer.ok_or_else(|| invalid("the claim lacks its role or the hash of its token"))?;
         // The server vouches for the request. The address stays, for the audit trail.

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spine_core::{
-    Command, Dialect, Feature, State,
+    Command, Dialect, Feature, State, WallTime,
     access::SecretHash,
     identity::{ClusterCa, IdentityChange, IdentityRole, Invitation, Newcomer},
 };
@@ -270,7 +270,10 @@ impl Keeper {
             if let Some(secret) = self.identity.founding_invitation()? {
                 let secret = SecretHash(secret.hash());
                 if identities.invitation(&Invitation::id_of(&secret)).is_none() {
-                    return Ok(Some(IdentityChange::Invite(self.founding_invitation(secret))));
+                    return Ok(Some(IdentityChange::Invite(founding_invitation(
+                        secret,
+                        self.wall(registry),
+                    ))));
                 }
                 self.identity.forget_founding_invitation()?;
             }
@@ -287,20 +290,26 @@ impl Keeper {
         if is_recorded {
             return Ok(self.own_keys_change(registry, state).map(IdentityChange::Keys));
         }
-        let newcomer = Newcomer { now: self.world.clock.wall(), ..self.record.clone() };
+        let newcomer = Newcomer { now: self.wall(registry), ..self.record.clone() };
         let change = IdentityChange::RegisterServer { newcomer, ca_generation: generation };
         state.check_identity_change(&change).map_err(spine_registry::Error::Refused)?;
         Ok(Some(change))
     }
 
-    fn founding_invitation(&self, secret: SecretHash) -> Invitation {
-        let mut invitation = Invitation::default();
-        invitation.secret = secret;
-        invitation.role = IdentityRole::Server;
-        invitation.is_founding = true;
-        invitation.created = self.world.clock.wall();
-        invitation
+    /// Wall time for a change of identities. Such a change drops the invitations that have expired by its time, so
+    /// this server's clock alone must not decide it.
+    pub(super) fn wall(&self, registry: &dyn Registry) -> WallTime {
+        registry.agreed_wall(self.world.clock.wall())
     }
+}
+
+fn founding_invitation(secret: SecretHash, created: WallTime) -> Invitation {
+    let mut invitation = Invitation::default();
+    invitation.secret = secret;
+    invitation.role = IdentityRole::Server;
+    invitation.is_founding = true;
+    invitation.created = created;
+    invitation
 }
 
 impl Obstacle {

@@ -64,7 +64,7 @@ impl Keeper {
             recovery: recovery_key.map(|key| wrapped_for(&key, [&seal_key, in_use])),
             root: root.transpose().map_err(|_| invalid("the key of the root authority has 32 bytes"))?,
             founding: founding.map(|secret| SecretHash(secret.invitation_secret().hash())),
-            now: self.world.clock.wall(),
+            now: self.wall(registry),
         })
     }
 
