@@ -95,7 +95,9 @@ pub(super) fn to_remove(names: &[BackupName], verified: &BackupName, keep: Reten
     for name in names.iter().chain([verified]) {
         first_of_day.entry(name.day()).or_insert(name);
     }
-    let daily: Vec<_> = first_of_day.into_values().rev().take(keep.days).collect();
+    // A later day comes from a clock that was ahead. Its backup would keep its place until that day has passed.
+    let daily: Vec<_> =
+        first_of_day.range(..=verified.day()).map(|(_, name)| *name).rev().take(keep.days).collect();
     let older = names.iter().filter(|name| *name < verified);
     let mut older: Vec<BackupName> = older.cloned().collect();
     older.truncate((older.len() + 1).saturating_sub(keep.newest));
@@ -160,6 +162,13 @@ mod tests {
             kept.push(new);
         }
         assert_eq!(kept.iter().map(|name| name.index).collect::<Vec<_>>(), [144, 168, 192, 199, 200]);
+    }
+
+    #[test]
+    fn a_backup_from_a_clock_that_was_ahead_takes_the_place_of_no_day() {
+        let on_day = |index, day: u64| BackupName::new("a1", index, Duration::from_hours(24 * day));
+        let names = [on_day(1, 1), on_day(2, 400), on_day(3, 2)];
+        assert_eq!(to_remove(&names, &on_day(4, 2), Retention { newest: 1, days: 2 }), [on_day(2, 400)]);
     }
 
     #[test]

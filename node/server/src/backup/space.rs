@@ -9,6 +9,8 @@ use crate::{config::LOCAL_BACKUPS, machine::Disk};
 const LOG_BYTES: u64 = 512 << 20;
 /// Free space in copies of the state: two checkpoints are kept while a third is written.
 const STATE_COPIES: u64 = 3;
+/// Free space that a server needs to start again after its disk was full.
+const START_BYTES: u64 = 256 << 20;
 
 /// Free space that backups leave on the disk of the data.
 #[derive(Clone, Copy)]
@@ -45,13 +47,12 @@ impl<'a> Reserve<'a> {
 
     /// Removes the oldest local backups so that `more` bytes fit beside the reserve. The newest one stays.
     pub(super) fn make_room(self, store: &dyn BackupStore, more: u64) -> io::Result<()> {
-        let lacking =
-            self.bytes.saturating_add(more).saturating_sub(Disk::of(self.data_dir)?.available_bytes);
+        let free = Disk::of(self.data_dir)?.available_bytes;
         let oldest_first = expendable(store.files()?.iter().map(String::as_str));
         let folder = self.data_dir.join(LOCAL_BACKUPS);
         let sizes = oldest_first.iter().map(|name| Ok(fs::metadata(folder.join(name.to_string()))?.len()));
         let sizes = sizes.collect::<io::Result<Vec<_>>>()?;
-        for name in &oldest_first[..count_to_remove(&sizes, lacking)] {
+        for name in &oldest_first[..count_to_remove(&sizes, free, self.bytes.saturating_add(more))] {
             store.remove(&name.to_string())?;
             tracing::warn!(file = %name, "a backup was removed, because the disk of the data is short of space");
         }
@@ -59,9 +60,11 @@ impl<'a> Reserve<'a> {
     }
 }
 
-/// Number of the first files that have `lacking` bytes together. 0 if all have fewer: they would be lost for nothing.
-fn count_to_remove(sizes: &[u64], lacking: u64) -> usize {
-    (0..=sizes.len()).find(|&count| sizes[..count].iter().sum::<u64>() >= lacking).unwrap_or(0)
+/// Number of the first files that must go for `wanted` bytes to be free. If all of them aren't enough for that, they
+/// go only to keep the server running. 0 if they can't do that either: they would be lost for nothing.
+fn count_to_remove(sizes: &[u64], free: u64, wanted: u64) -> usize {
+    let count_for = |goal| (0..=sizes.len()).find(|&count| free + sizes[..count].iter().sum::<u64>() >= goal);
+    count_for(wanted).or_else(|| count_for(START_BYTES)).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -73,6 +76,15 @@ mod tests {
         backup::{names::BackupName, store},
         config::BackupTo,
     };
+
+    #[test]
+    fn backups_that_cannot_restore_the_reserve_still_keep_the_server_running() {
+        let count = |free_mib: u64, files| count_to_remove(&vec![50 << 20; files], free_mib << 20, 662 << 20);
+        assert_eq!(count(600, 9), 2);
+        assert_eq!(count(100, 9), 4);
+        assert_eq!(count(300, 5), 0);
+        assert_eq!(count(100, 2), 0);
+    }
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the reserve is measured on a real disk")]
