@@ -210,11 +210,8 @@ impl Kv {
 
 /// A script's empty prefix is most often a variable that isn't set.
 fn confirm_deleting_all(streams: &mut Streams<'_>) -> Result<(), Failure> {
-    if !streams.has_person() {
-        return Err(Failure::Usage("the prefix is empty; name one, or delete every key with --yes".into()));
-    }
-    let agreed = streams.confirm("This deletes every key. Go on?")?;
-    agreed.then_some(()).ok_or_else(|| Failure::Other("nothing was deleted".into()))
+    let refusal = "the prefix is empty; name one, or delete every key with --yes";
+    streams.require_consent("This deletes every key. Go on?", refusal.into())
 }
 
 /// Returns the bytes to store. `@name` is refused: it means a file to `consul`, and text to `etcdctl`.

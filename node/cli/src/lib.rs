@@ -271,6 +271,14 @@ impl Streams<'_> {
         Ok(())
     }
 
+    /// Asks before a step that can't be undone. A script gets `refusal`, which must name `--yes`.
+    fn require_consent(&mut self, question: &str, refusal: String) -> Result<(), Failure> {
+        if !self.has_person() {
+            return Err(Failure::Usage(refusal));
+        }
+        self.confirm(question)?.then_some(()).ok_or_else(|| Failure::Other("nothing was changed".into()))
+    }
+
     /// True if a question would be seen, and could be answered.
     fn has_person(&self) -> bool {
         self.terminal && std::io::stdin().is_terminal() && std::io::stderr().is_terminal()

@@ -161,13 +161,10 @@ impl Put {
 
 /// Asks before a deletion. Unlike a key, a secret has no history from which it could be restored.
 fn confirm_deletion(streams: &mut Streams<'_>, name: &str) -> Result<(), Failure> {
-    if !streams.has_person() {
-        return Err(Failure::Usage(format!(
-            "this would delete all versions of {name:?} for good; to do that, add --yes"
-        )));
-    }
-    let agreed = streams.confirm(&format!("Delete all versions of {name:?} for good?"))?;
-    agreed.then_some(()).ok_or_else(|| Failure::Other("nothing was changed".into()))
+    streams.require_consent(
+        &format!("Delete all versions of {name:?} for good?"),
+        format!("this would delete all versions of {name:?} for good; to do that, add --yes"),
+    )
 }
 
 fn stored(streams: &mut Streams<'_>, format: Format, name: &str, version: u64) -> Result<(), Failure> {

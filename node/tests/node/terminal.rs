@@ -60,7 +60,7 @@ fn a_narrow_terminal_loses_columns_and_no_part_of_an_id_an_address_a_time_or_a_r
 fn a_person_is_asked_before_all_keys_are_deleted() {
     let (user, _server) = with_failing_instance();
     user.succeeds("kv put a 1");
-    for (answer, result) in [("n\n", "nothing was deleted"), ("y\n", "1 deleted")] {
+    for (answer, result) in [("n\n", "nothing was changed"), ("y\n", "1 deleted")] {
         std::fs::write(user.file("answer"), answer).unwrap();
         let line = format!(
             "script --quiet --command \"{SPINE} kv delete '' --prefix --timeout=30s\" /dev/null <answer"

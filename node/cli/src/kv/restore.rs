@@ -158,13 +158,10 @@ impl Restore {
             writeln!(streams.err, "{change}")?;
         }
         let count = plan.changes.len();
-        if !streams.has_person() {
-            return Err(Failure::Usage(format!(
-                "{count} keys would change; see them with --diff, and write them with --yes"
-            )));
-        }
-        let agreed = streams.confirm(&format!("Change {count} keys?"))?;
-        agreed.then_some(()).ok_or_else(|| Failure::Other("nothing was changed".into()))
+        streams.require_consent(
+            &format!("Change {count} keys?"),
+            format!("{count} keys would change; see them with --diff, and write them with --yes"),
+        )
     }
 }
 
