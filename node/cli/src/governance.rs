@@ -199,7 +199,11 @@ impl ModeChange {
         if keep_discovery {
             return Ok(client.governance.set_public_discovery(dry_run).await?);
         }
-        Ok(client.governance.set_mode(sent, dry_run).await?)
+        client.governance.set_mode(sent, dry_run).await?;
+        if mode == access::Mode::Writes && !dry_run {
+            switch::record_choice_of_writes(connection, client).await?;
+        }
+        Ok(())
     }
 }
 

@@ -45,12 +45,8 @@ pub(super) async fn check_servers(
     client: &Client,
     to: &AccessSettings,
 ) -> Result<(), Failure> {
-    let ask = async |member: &v1::Member| {
-        connection.member(client, &member.name, &member.grpc_address).diagnose().await
-    };
-    let members = client.members.list().await.unwrap_or_default();
-    let answers = join_all(members.iter().map(ask)).await;
-    let stricter = answers.iter().flatten().filter(|server| is_stricter(server, to));
+    let servers = diagnoses(connection, client).await;
+    let stricter = servers.iter().map(|(_, server)| server).filter(|server| is_stricter(server, to));
     let stricter: Vec<_> =
         stricter.map(|server| format!("{} (--governance {})", server.name, server.least_mode)).collect();
     if stricter.is_empty() {
@@ -60,6 +56,35 @@ pub(super) async fn check_servers(
         "these servers would go on enforcing a stricter mode: {}; first restart them without that option",
         stricter.join(", ")
     )))
+}
+
+/// Repeats the choice of the mode `writes` at a server that still expects to leave it when the upgrade becomes final.
+/// A server of release 0.7.0 accepts the choice, but doesn't record it.
+pub(super) async fn record_choice_of_writes(connection: &Connection, client: &Client) -> Result<(), Failure> {
+    let servers = diagnoses(connection, client).await;
+    if let Some((member, _)) = servers.iter().find(|(_, server)| server.awaits_public_discovery) {
+        let repeat = async {
+            let upgraded = connection.client_for_member(client, &member.grpc_address)?;
+            upgraded.governance.set_mode(GovernanceMode::Writes, false).await
+        };
+        if repeat.await.is_err() {
+            return Err(Failure::Other(format!(
+                "the choice may not outlast the upgrade; repeat this command on the server {}",
+                member.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Diagnoses of the members that answer.
+async fn diagnoses(connection: &Connection, client: &Client) -> Vec<(v1::Member, v1::DiagnoseResponse)> {
+    let ask = async |member: v1::Member| {
+        let answer = connection.member(client, &member.name, &member.grpc_address).diagnose().await;
+        Some((member, answer.ok()?))
+    };
+    let members = client.members.list().await.unwrap_or_default();
+    join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Names what works in the mode `from`, and would stop in the mode `to`. What can't be looked at is named as such.
