@@ -200,7 +200,7 @@ pub(crate) async fn policy_warnings(client: &Client, response: &v1::PutObjectRes
     if rules.iter().any(hides)
         && client.governance.status().await.is_ok_and(|it| it.mode() == v1::GovernanceMode::Writes)
     {
-        warnings.push("in the mode writes a deny stops only writes, and everybody reads; see `spine governance mode all`".to_owned());
+        warnings.push("in the mode writes a deny stops only writes, and everybody reads; see `spine governance mode all --keep-discovery`".to_owned());
     }
     warnings
 }

@@ -172,7 +172,7 @@ fn side_effects(plan: &Plan, deletions: &Deletions, are_deletions_known: bool) -
 fn default_policy_note(consul_allows: Option<bool>, mode: GovernanceMode) -> Option<&'static str> {
     match (consul_allows?, mode) {
         (false, GovernanceMode::Open) => Some(
-            "Consul denies what no rule or intention names, and Spine allows it until `spine governance mode all`",
+            "Consul denies what no rule or intention names, and Spine allows it until `spine governance mode all --keep-discovery`",
         ),
         (true, GovernanceMode::Open) | (false, _) => None,
         (true, _) => Some("Consul allows what no rule or intention names, and Spine denies it"),

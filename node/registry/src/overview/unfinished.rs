@@ -32,7 +32,7 @@ fn dry_run(view: &View) -> Option<Finding> {
     settings.dry_run.then(|| {
         let text = "a dry run enforces nothing, so everybody who reaches the cluster may read and write";
         Finding::new("dry run", Status::Warning, text)
-            .with_remedy(format!("end it: spine governance mode {}", settings.mode.as_str()))
+            .with_remedy(format!("end it: spine governance mode {}", settings.mode_words()))
     })
 }
 
