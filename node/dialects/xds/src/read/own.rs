@@ -312,12 +312,14 @@ impl<'a> OwnReader<'a> {
             Err(error) => Err(error.to_string()),
         };
         let readable = built.and_then(|built| {
-            // Public discovery shows no header that a route matches or sets.
-            let has_headers = built.config.entries.values().any(|row| {
+            // Public discovery shows no header or query parameter that a route matches or sets.
+            let is_confidential = built.config.entries.values().any(|row| {
                 matches!(row.content.kind, ConfigKind::ServiceRouter | ConfigKind::ServiceSplitter)
-                    && [r#"Header":"#, r#"Headers":"#].iter().any(|field| row.content.text.contains(field))
+                    && [r#"Header":"#, r#"Headers":"#, r#"QueryParam":"#]
+                        .iter()
+                        .any(|field| row.content.text.contains(field))
             });
-            let require = if has_headers { View::require } else { View::require_for_lookup };
+            let require = if is_confidential { View::require } else { View::require_for_lookup };
             for service in built.services.iter().map(AsRef::as_ref).chain([service]) {
                 let need = Need::named(Access::Read, Resource::Service, service);
                 if let Err(error) = require(self.client, need) {
