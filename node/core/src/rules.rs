@@ -97,10 +97,10 @@ impl State {
         if begun.contains(&Feature::LostLocksAreNotHeld.level()) {
             self.record_present_lock_holders();
         }
-        if begun.contains(&Feature::PublicDiscovery.level())
-            && let Some(row) = self.begin_public_discovery(w.index)
-        {
-            w.emit(Change::Governance(row));
+        if begun.contains(&Feature::PublicDiscovery.level()) {
+            for row in self.begin_public_discovery(w.index) {
+                w.emit(Change::Governance(row));
+            }
         }
         if begun.contains(&Feature::FutureFloorsEnd.level()) {
             self.replace_future_floor(w.wall);

@@ -1,6 +1,9 @@
 //! How a cluster gets public discovery: by an upgrade, and by etcd's `auth enable`.
 
-use spine_core::{Command, Entry, GovernanceUpdate, Request, State, Time, WallTime};
+use spine_core::{
+    Command, Entry, GovernanceChange, GovernanceUpdate, Request, State, Time, WallTime,
+    access::{ANONYMOUS, Policy, Token},
+};
 
 use crate::script::requests_of;
 
@@ -70,6 +73,29 @@ fn a_recorded_choice_keeps_the_mode_and_leaves_no_policy_behind() {
     assert_eq!(state.choice_of_mode_writes(), None);
     apply(&mut state, Command::RulesRaise(11));
     assert_eq!((mode(&state), state.governance().policies().len()), ("writes", 0));
+}
+
+#[test]
+fn public_discovery_replaces_the_policy_of_release_0_7_unless_that_was_edited() {
+    let rules =
+        ["service", "node", "query"].map(|kind| format!("{kind}_prefix \"\" {{ policy = \"read\" }}\n"));
+    let cases = [
+        ("all", rules.concat(), "all --keep-discovery", 0),
+        ("writes", rules.concat(), "writes", 0),
+        ("all", rules[0].clone(), "all", 1),
+    ];
+    for (founded, text, expected, links) in cases {
+        let (mut policy, mut token) = (Policy::default(), Token::default());
+        (policy.id, policy.name, policy.text) = ("p1".into(), "anonymous-discovery".into(), text.into());
+        (token.accessor, token.links.policies) = (ANONYMOUS.into(), vec!["p1".into()]);
+        let mut state = cluster(10, founded, &[]);
+        for change in [GovernanceChange::SetPolicy(policy), GovernanceChange::SetToken(token)] {
+            apply(&mut state, Command::Governance(GovernanceUpdate::always(change).into()));
+        }
+        apply(&mut state, Command::RulesRaise(11));
+        let anonymous = state.governance().tokens().get(&ANONYMOUS.into()).expect("the token is stored");
+        assert_eq!((mode(&state), anonymous.content.links.policies.len()), (expected, links), "{founded}");
+    }
 }
 
 #[test]
