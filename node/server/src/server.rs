@@ -137,6 +137,12 @@ pub enum ServeError {
     /// The certificate or the key of the HTTPS port is unusable.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The cluster was opened after its founding, so the server's defaults don't enforce its CA for clients.
+    #[error(
+        "--tls-client-ca: the cluster is in the mode open or a dry run, and clients would need no certificate; add \
+         --governance open to require one, or --tls-client-auth optional"
+    )]
+    OpenWithClientCa,
     /// The Unix socket can't be bound.
     #[error(transparent)]
     Socket(#[from] SocketError),
@@ -371,6 +377,9 @@ impl Server {
         tokio::select! {
             () = identity.record(&node, &wait_status) => {}
             reason = node.fatal() => return Err(ServeError::Fatal(reason)),
+        }
+        if config.governance.waives_certificates && mode::is_open(governance, &registry.hub().newest()) {
+            return Err(ServeError::OpenWithClientCa);
         }
         mode::report(governance, &registry.hub().newest());
         let recording_mode = Task::spawn(mode::record_choice(governance, registry.clone()));

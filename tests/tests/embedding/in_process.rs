@@ -5,7 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use spine_client::{Error, Registration, Topic};
+use spine_client::{Error, Registration, Topic, proto::GovernanceMode};
+use spine_fixtures::certificates::Certificates;
 use spine_node::{
     Config, HostPort, Options, OrOff, Server, World,
     config::Mode,
@@ -97,6 +98,28 @@ async fn the_client_of_a_server_without_an_identity_has_no_credential() {
     assert_eq!(client.governance.who_am_i().await.unwrap().kind, "anonymous");
     assert_eq!(refusal(client.kv.put("orders/1", "tea").await), "no_credential");
     server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ca_for_clients_is_not_ignored_in_a_cluster_that_was_opened_later() {
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new();
+    let https_addr = Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
+    let options = || Options {
+        tls_client_ca: Some(certificates.ca()),
+        https_addr: https_addr.clone(),
+        ..without_ports(directory.path())
+    };
+    let server = found(directory.path(), options()).await;
+    server.client().unwrap().within(WITHIN).governance.set_mode(GovernanceMode::Open, false).await.unwrap();
+    server.stop().await.unwrap();
+
+    let config = Config::resolve(Mode::Serve, options(), None).unwrap();
+    let error = Server::start(config, World::real()).await.err().unwrap().to_string();
+    assert!(error.contains("add --governance open"), "{error}");
+    let options = Options { governance: Some("open".into()), ..options() };
+    let server = Server::start(Config::resolve(Mode::Serve, options, None).unwrap(), World::real()).await;
+    server.unwrap().stop().await.unwrap();
 }
 
 /// It has no TLS, so its token would travel in plain text.

@@ -51,6 +51,7 @@ impl FromStr for Secret {
 /// Governance as configured. It sets up a new cluster. From then on the cluster's own settings hold, unless this server
 /// is given a stricter mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub struct GovernanceConfig {
     /// Requests that need rights.
     pub mode: Mode,
@@ -66,6 +67,8 @@ pub struct GovernanceConfig {
     pub root: Option<PublicKey>,
     /// True if the modes `writes` and `all` are allowed although other machines reach a port without TLS.
     pub without_tls: bool,
+    /// True if clients need no certificate of `--tls-client-ca` only because the mode seems to protect the cluster.
+    pub waives_certificates: bool,
     /// File with the token for the Kubernetes API, for logins of service accounts.
     pub kubernetes_token_file: Option<PathBuf>,
 }
@@ -108,6 +111,7 @@ impl GovernanceConfig {
             management_token: management_token(options)?,
             root: options.governance_root.as_deref().map(read_root).transpose()?,
             without_tls: options.governance_without_tls.unwrap_or_default(),
+            waives_certificates: options.tls_client_ca.is_some() && options.tls_client_auth.is_none(),
             kubernetes_token_file: options.kubernetes_token_file.clone(),
         })
     }

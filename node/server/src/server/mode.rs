@@ -30,6 +30,12 @@ pub(super) fn report(configured: ConfiguredGovernance, state: &State) {
     }
 }
 
+/// True if neither the cluster nor this server asks clients for a credential.
+pub(super) fn is_open(configured: ConfiguredGovernance, state: &State) -> bool {
+    let is_enforced = state.governance().settings().content.is_enforced();
+    state.index().0 > 0 && !is_enforced && !configured.least_settings().is_enforced()
+}
+
 /// Keeps the mode `writes` beyond the upgrade to public discovery, if this server is given that mode.
 pub(super) async fn record_choice(configured: ConfiguredGovernance, registry: Arc<dyn Registry>) {
     if configured.least_settings().mode != Mode::Writes {
