@@ -1,6 +1,6 @@
 //! Values that a stranger and another application can see in each set-up that we ship.
 //!
-//! The scripts `marks…` plant a value `marked-ROW-FIELD` in every kind of row. Both callers then send each template of
+//! The scripts `marks…` plant a value `marked-ROW-FIELD` in every kind of row. The callers then send each template of
 //! each route to the server and to the agent, with B's names in it. While their watches are open, the values
 //! change. At last they ask the agent without a server. `visible.txt` lists the values that they may receive.
 //!
@@ -37,6 +37,7 @@ use crate::{
 const MESSAGES: usize = 2;
 const SERVER: &str = "n1";
 const AGENT: &str = "agent";
+const SERVICE_READER: &str = "application that may read all services";
 
 #[test]
 fn init() {
@@ -100,7 +101,7 @@ async fn run(set_up: SetUp) -> Sightings {
     }
 
     let mut sightings = Sightings::new(set_up, &facts);
-    for caller in [Caller::Stranger, Caller::Application] {
+    for caller in [Caller::Stranger, Caller::Application, Caller::ServiceReader] {
         let mut client = Stranger::new(1);
         let mut sent = BTreeSet::new();
         for aim in &SCRIPTS.aims {
@@ -117,7 +118,7 @@ async fn run(set_up: SetUp) -> Sightings {
 
     script::must_run("marks-on-host", &site, &mut facts).await;
     site.shipped().kill();
-    for caller in [Caller::Stranger, Caller::Application] {
+    for caller in [Caller::Stranger, Caller::Application, Caller::ServiceReader] {
         let mut requests = aimed(caller, &SCRIPTS.aims[0], &site, &facts);
         requests.retain(|(_, request)| request.receiver == AGENT);
         a.send_these(requests).await;
@@ -133,6 +134,8 @@ enum Caller {
     Stranger,
     /// Tenant A, with its token or its grant.
     Application,
+    /// Tenant A with the right to read all services, which `spine app` gives for the upstreams of a sidecar.
+    ServiceReader,
 }
 
 /// Requests to all routes, in which the words of an aim have its values.
@@ -142,8 +145,10 @@ fn aimed(caller: Caller, aim: &Facts, site: &Site, facts: &Facts) -> Vec<(&'stat
     let mut facts = facts.clone();
     facts.insert("entry".into(), "server".into());
     facts.extend(aim.clone());
-    if caller == Caller::Stranger {
-        facts.insert("a-credential".into(), String::new());
+    match caller {
+        Caller::Stranger => drop(facts.insert("a-credential".into(), String::new())),
+        Caller::Application => {}
+        Caller::ServiceReader => drop(facts.insert("a-credential".into(), facts["reader-token"].clone())),
     }
     // Each aim gets other messages.
     let seed = aim.values().flat_map(|value| value.bytes()).map(u64::from).sum();
@@ -170,7 +175,7 @@ fn aimed(caller: Caller, aim: &Facts, site: &Site, facts: &Facts) -> Vec<(&'stat
                 target.push_str(parameters);
             }
             let mut headers = Vec::new();
-            if caller == Caller::Application {
+            if caller != Caller::Stranger {
                 let credential = &facts["a-credential"];
                 headers.push(("authorization".to_owned(), format!("Bearer {credential}")));
                 headers.push(("cookie".to_owned(), format!("{}={credential}", facts["cookie"])));
@@ -224,6 +229,7 @@ impl Sightings {
                 (Caller::Stranger, _) => "stranger at a server",
                 (Caller::Application, AGENT) => "application at an agent",
                 (Caller::Application, _) => "application at a server",
+                (Caller::ServiceReader, _) => SERVICE_READER,
             };
             let received = [answer.head.as_bytes(), &answer.body].concat();
             let mut names = Vec::new();
@@ -267,10 +273,13 @@ impl Sightings {
 
 impl Mark {
     fn viewers(&self) -> String {
-        match self.seen.len() {
-            0 => "hidden".to_owned(),
+        // The reader of services has the application's rights too, so it is named only for what it sees alone.
+        let others: Vec<_> = self.seen.keys().copied().filter(|viewer| *viewer != SERVICE_READER).collect();
+        match others.len() {
+            0 if self.seen.is_empty() => "hidden".to_owned(),
+            0 => SERVICE_READER.to_owned(),
             4 => "everybody".to_owned(),
-            _ => self.seen.keys().copied().collect::<Vec<_>>().join(", "),
+            _ => others.join(", "),
         }
     }
 }
