@@ -61,7 +61,7 @@ pub use self::{
     },
     config_entries::{ChainOf, ChainView, ConfigEntriesOfKind, OneConfigEntry},
     etcd::{ChangesFrom, RowsOfTxn, StoreStatus, StoreStatusView, TimedLease, TimedLeases, UserToken},
-    events::{Compacted, EventBatch, EventsFrom},
+    events::{Compacted, EventBatch, EventsFrom, WatchedKeys},
     failures::{FailingSince, Failure, FailureList, FailureTime, Failures, Severity},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},

@@ -85,6 +85,23 @@ async fn a_client_may_do_what_its_credential_allows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_watch_of_keys_that_may_not_be_read_is_refused_instead_of_silent() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = found(directory.path(), without_ports(directory.path())).await;
+    let issue = "grant issue --authority recovery --subject till --read key:orders/new/ --ttl 1h";
+    let till =
+        server.client_builder().token(spine(directory.path(), issue)).deadline(WITHIN).build().unwrap();
+    let watch = async |topic| till.watch.topics([topic]).start().await.map(drop);
+
+    assert_eq!(refusal(watch(Topic::prefix("prices/")).await), "no_rule");
+    assert_eq!(refusal(watch(Topic::key("orders/1")).await), "no_rule");
+    for readable in [Topic::prefix("orders/"), Topic::key("services/shop"), Topic::service("shop")] {
+        watch(readable).await.unwrap();
+    }
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_client_of_a_server_without_an_identity_has_no_credential() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options {

@@ -113,9 +113,17 @@ impl<'a> Reader<'a> {
         }
         let need = Need::keys(Access::Read, range);
         let is_folder = matches!(&need.names, NamePattern::Prefix(prefix) if prefix.last().is_none_or(|last| *last == b'/'));
-        let may_read_some =
-            self.anonymous.is_some() || self.rules.is_some_and(|rules| rules.allows_any(&need));
-        if !self.has_hidden() && (is_folder || may_read_some) { Ok(()) } else { Err(need) }
+        if !self.has_hidden() && (is_folder || self.may_read_some(&need)) { Ok(()) } else { Err(need) }
+    }
+
+    /// Under public discovery, refuses an interval of keys of which the reader may read none.
+    pub(crate) fn require_some_keys(&self, range: &KeyRange) -> Result<(), Need> {
+        let need = Need::keys(Access::Read, range);
+        if !self.has_public_discovery || self.may_read_some(&need) { Ok(()) } else { Err(need) }
+    }
+
+    fn may_read_some(&self, keys: &Need) -> bool {
+        self.anonymous.is_some() || self.rules.is_some_and(|rules| rules.allows_any(keys))
     }
 
     /// True if the reader may see the whole output of a check on a node, or of one of its services.

@@ -3,7 +3,7 @@
 use super::{Answer, FindProtected, HoldsChecks, ProtectedRows, Query, VisitChecks};
 use crate::{
     access::{Need, Reader, Resource, Secrecy},
-    event::{Change, Delta, Event, Interest},
+    event::{Change, Delta, Event, Interest, Topic},
     id::Index,
     state::State,
 };
@@ -78,6 +78,30 @@ impl EventsFrom {
         }
         let (events, through) = state.changes().since(self.from, &self.interest, self.limit);
         Ok(EventBatch { events, through: through.unwrap_or_else(|| state.index()) })
+    }
+}
+
+/// Test that a watch of these topics can report keys. Under public discovery, it fails for an interval of which the
+/// reader may read nothing: a program would take the silence for settings that don't change.
+#[derive(Clone, Copy, Debug)]
+pub struct WatchedKeys<'a>(pub &'a [Topic]);
+
+impl Query for WatchedKeys<'_> {
+    type Value = ();
+
+    fn ask(&self, state: &State) -> Answer<()> {
+        Answer::new(state, Vec::new(), ())
+    }
+
+    fn restrict(&self, (): (), reader: &Reader<'_>) -> Result<(), Need> {
+        self.0.iter().try_for_each(|topic| match topic {
+            Topic::Keys(range) => reader.require_some_keys(range),
+            _ => Ok(()),
+        })
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::of_topics(self.0)
     }
 }
 

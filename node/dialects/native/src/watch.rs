@@ -5,7 +5,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, stream};
 use prost::Message;
-use spine_core::{Event, Index, Interest, Rejection};
+use spine_core::{Event, Index, Interest, Rejection, WatchedKeys};
 use spine_proto::v1::{self, watch_server::Watch};
 use spine_registry::{
     memory::{Reservation, Use},
@@ -82,6 +82,7 @@ impl EventSender {
             // The start index includes every write that was acknowledged before the request.
             None => api.registry.consistent_view(&cx).await?.index(),
         };
+        api.registry.newest_view(&cx).ask(&WatchedKeys(&interest))?;
         Ok(Self {
             registry: api.registry.clone(),
             cx,
@@ -121,6 +122,10 @@ impl EventSender {
             cursor = cursor.requiring_all_keys();
         }
         let batch = cursor.next(Some(self.idle)).await?;
+        if batch.events.is_empty() {
+            // The client may have lost its rights since the start.
+            self.registry.newest_view(&self.cx).ask(&WatchedKeys(&self.interest))?;
+        }
         let memory = self.registry.memory();
         let needed = EVENT_BYTES * batch.events.len() as u64;
         if batch.events.len() > UNCOUNTED_EVENTS {
