@@ -55,7 +55,9 @@ impl Condition {
     pub(crate) fn synced(&self, notes: Vec<String>) {
         let mut progress = self.progress.lock();
         if !progress.is_synced {
-            tracing::info!("{}: the copies are up to date", self.subject);
+            let exceptions =
+                if notes.is_empty() { String::new() } else { format!(", but: {}", notes.join("; ")) };
+            tracing::info!("{}: the copies are up to date{exceptions}", self.subject);
         }
         *progress =
             Progress { is_synced: true, failures: 0, last_error: None, notes, updated: Instant::now() };

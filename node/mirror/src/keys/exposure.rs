@@ -29,7 +29,7 @@ pub(crate) async fn check_prefix(old: &dyn OldKeyStore, spine: &dyn KeyStore, pr
     Err(Error::Conflict(format!(
         "the old registry needs a credential to read {keys}, and Spine would show them to everybody. Protect them \
          first: found the cluster by `spine init`, or run `spine governance mode all --keep-discovery` and give the \
-         mirror a token. Or add --public to publish them"
+         mirror a token; the keys directly below services/ are public there too. Or add --public to publish them"
     )))
 }
 
