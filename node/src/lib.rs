@@ -83,9 +83,6 @@ pub mod storage {
 
     pub mod checkpoint {
         pub use spine_storage::checkpoint::*;
-
-        #[deprecated(since = "0.4.0", note = "renamed to `LoadedGeneration`")]
-        pub type Loaded = LoadedGeneration;
     }
 }
 

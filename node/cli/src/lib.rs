@@ -92,12 +92,6 @@ use spine_model::objects::HIDDEN;
 
 use self::{exit::Failure, print::escape::Escaper};
 
-/// Former name of [`aliases`].
-#[doc(hidden)]
-pub mod habits {
-    pub use crate::aliases::{hint, rewrite as understood};
-}
-
 /// Error for a command that would write binary data to a terminal.
 const BINARY_OUTPUT: &str = "the output is binary: redirect it to a file or a pipe";
 

@@ -162,8 +162,7 @@ impl Mirror {
             MirrorCommand::End { kind, url, force, old } => {
                 let old = kind.map(|kind| old.open(kind, url)).transpose()?;
                 let client = connection.lasting_client(streams).await?;
-                let EndOutcome { removed, warnings, .. } =
-                    spine_mirror::end_with_warnings(client, old, force).await?;
+                let EndOutcome { removed, warnings, .. } = spine_mirror::end(client, old, force).await?;
                 for warning in warnings {
                     writeln!(streams.err, "warning: {warning}")?;
                 }
@@ -256,11 +255,10 @@ async fn cut_over(
         None | Some(KeyOwner::Spine) => Side::Spine,
         Some(KeyOwner::Old) => Side::Old,
     };
-    let change_owner = if force { spine_mirror::force_cutover } else { spine_mirror::cut_over };
     let outcome = progress::during(
         streams,
         "waiting for the mirror; the cutover goes on if you interrupt this",
-        change_owner(client, prefix.clone().into(), Some(to)),
+        spine_mirror::cut_over(client, prefix.clone().into(), Some(to), force),
     )
     .await?;
     for note in outcome.notes {

@@ -87,14 +87,6 @@ impl Request {
     }
 }
 
-/// Earlier name of [`RequestAuthor`](crate::access::RequestAuthor). Its default is now a client without a
-/// credential, and no longer the cluster itself.
-#[deprecated(
-    since = "0.4.0",
-    note = "use `access::RequestAuthor`, where `credentials` replaces `credential`"
-)]
-pub type Author = crate::access::RequestAuthor;
-
 /// API through which requests come in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Dialect {

@@ -258,8 +258,6 @@ pub const TOKEN_LOGINS_MAX: usize = bound(1_000, 2);
 pub const PREPARED_QUERIES_MAX: usize = bound(10_000, 3);
 /// Greatest encoded size of a prepared query, in bytes.
 pub const PREPARED_QUERY_BYTES_MAX: usize = bound(16 << 10, 256);
-/// Greatest size of the compiled regular expression of a query template, in bytes.
-pub const QUERY_REGEX_BYTES_MAX: usize = REGEX_COMPILED_BYTES_MAX;
 /// Greatest number of compiled regular expressions of query templates that a server keeps. It is no rule.
 pub const QUERY_REGEXES_KEPT_MAX: usize = bound(128, 3);
 /// Greatest size of a new prepared query's name, and of what may follow the name of a template, in bytes. It
@@ -401,22 +399,3 @@ pub const EXPORT_PATTERNS_MAX: usize = bound(1_024, 4);
 pub const EXPORT_PREFIXES_MAX: usize = bound(16, 2);
 /// Checks that are exported with an instance, those of its node included.
 pub const EXPORTED_CHECKS_MAX: usize = bound(64, 2);
-
-/// Earlier name of [`SESSION_REPLACEABLE_AFTER`].
-#[deprecated(since = "0.4.0", note = "renamed to `SESSION_REPLACEABLE_AFTER`")]
-pub const SESSION_SPARED: Ttl = SESSION_REPLACEABLE_AFTER;
-/// Earlier name of [`HOLD_LIMIT_DEFAULT`].
-#[deprecated(since = "0.4.0", note = "renamed to `HOLD_LIMIT_DEFAULT`")]
-pub const HOLD_USUAL: Ttl = HOLD_LIMIT_DEFAULT;
-
-#[cfg(test)]
-mod tests {
-    use crate::limits;
-
-    #[test]
-    #[expect(deprecated, reason = "the earlier names are the subject")]
-    fn earlier_names_keep_their_values() {
-        assert_eq!(limits::SESSION_SPARED, limits::SESSION_REPLACEABLE_AFTER);
-        assert_eq!(limits::HOLD_USUAL, limits::HOLD_LIMIT_DEFAULT);
-    }
-}

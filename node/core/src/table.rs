@@ -154,10 +154,6 @@ pub struct Tombstones<K> {
     pub(crate) floor: Index,
 }
 
-/// Earlier name of [`Tombstones`].
-#[deprecated(since = "0.5.0", note = "renamed to `Tombstones`")]
-pub type Graves<K> = Tombstones<K>;
-
 impl<K> Default for Tombstones<K> {
     fn default() -> Self {
         Self { by_key: Tree::new(), by_age: Tree::new(), floor: Index(0) }
@@ -184,18 +180,6 @@ impl<K: Ord + Clone> Tombstones<K> {
         if let Some(index) = self.by_key.remove(key) {
             self.by_age.remove(&(index, key.clone()));
         }
-    }
-
-    /// Earlier name of [`insert`](Self::insert).
-    #[deprecated(since = "0.5.0", note = "renamed to `insert`")]
-    pub fn bury(&mut self, key: K, index: Index) {
-        self.insert(key, index);
-    }
-
-    /// Earlier name of [`remove`](Self::remove).
-    #[deprecated(since = "0.5.0", note = "renamed to `remove`")]
-    pub fn raise(&mut self, key: &K) {
-        self.remove(key);
     }
 
     /// Index of the newest removal in an interval.

@@ -66,12 +66,6 @@ impl Touched {
         }
     }
 
-    /// Earlier name of [`remove`](Self::remove).
-    #[deprecated(since = "0.5.0", note = "renamed to `remove`")]
-    pub fn bury(&mut self, topic: &Topic) {
-        self.remove(topic);
-    }
-
     /// Index of the last change of `topic`.
     pub fn newest(&self, topic: &Topic) -> Index {
         let live = self.live.get(topic).copied();

@@ -62,8 +62,7 @@ pub use self::{
     error::{Error, Result},
     http::TlsPem,
     operate::{
-        Comparison, CutoverOutcome, EndOutcome, Finding, compare, confirm, cut_over, end, end_with_warnings,
-        force_cutover, force_end, restore_problem,
+        Comparison, CutoverOutcome, EndOutcome, Finding, compare, confirm, cut_over, end, restore_problem,
     },
     run::{Settings, run},
     spine::is_held,

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use futures::{
-    FutureExt, TryFutureExt,
+    FutureExt,
     future::{BoxFuture, try_join_all},
 };
 use serde::Serialize;
@@ -51,24 +51,11 @@ pub struct CutoverOutcome {
 }
 
 /// Asks the running mirror to give a prefix to a side, and waits for the result. `None` is the side that
-/// doesn't own it.
+/// doesn't own it. With `force`, the owner changes even if keys are missing or held.
 ///
 /// # Errors
 /// No mirror runs, the prefix is invalid or isn't mirrored, or another cutover is under way.
-pub fn cut_over(client: Client, prefix: Key, to: Option<Side>) -> BoxFuture<'static, Result<CutoverOutcome>> {
-    change_owner(client, prefix, to, false)
-}
-
-/// Like [`cut_over`], but the owner changes even if keys are missing or held.
-pub fn force_cutover(
-    client: Client,
-    prefix: Key,
-    to: Option<Side>,
-) -> BoxFuture<'static, Result<CutoverOutcome>> {
-    change_owner(client, prefix, to, true)
-}
-
-fn change_owner(
+pub fn cut_over(
     client: Client,
     prefix: Key,
     to: Option<Side>,
@@ -239,20 +226,6 @@ fn difference(side: Side, has_original: bool) -> String {
     format!("{state} in {}", pair::name(side))
 }
 
-/// Ends mirroring: lets clients write all keys in Spine, and removes the copies of instances from Spine and
-/// from `old`. Returns the number of these copies. It may be repeated.
-///
-/// # Errors
-/// The mirror still runs, anything is missing or held, or a registry can't be used.
-pub fn end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
-    end_with_warnings(client, old, false).map_ok(|outcome| outcome.removed).boxed()
-}
-
-/// Like [`end`], even if keys are missing or held.
-pub fn force_end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
-    end_with_warnings(client, old, true).map_ok(|outcome| outcome.removed).boxed()
-}
-
 /// Result of ending a migration.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -263,12 +236,12 @@ pub struct EndOutcome {
     pub warnings: Vec<String>,
 }
 
-/// Like [`end`] or, with `force`, like [`force_end`], and also returns warnings.
-pub fn end_with_warnings(
-    client: Client,
-    old: Option<OldRegistry>,
-    force: bool,
-) -> BoxFuture<'static, Result<EndOutcome>> {
+/// Ends mirroring: lets clients write all keys in Spine, and removes the copies of instances from Spine and
+/// from `old`. It may be repeated.
+///
+/// # Errors
+/// A registry can't be used. Without `force`: the mirror still runs, or anything is missing or held.
+pub fn end(client: Client, old: Option<OldRegistry>, force: bool) -> BoxFuture<'static, Result<EndOutcome>> {
     let ending = async move {
         let spine = Spine::without_lock(client);
         let mut warnings = Vec::new();

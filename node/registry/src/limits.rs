@@ -103,8 +103,6 @@ pub const LONG_RESPONSES_WAITING_MAX: usize = 8_192;
 pub const BUSY_CLIENTS_COUNTED_MAX: usize = 1_024;
 /// Clients that the overview and the metrics name.
 pub const BUSY_CLIENTS_SHOWN_MAX: usize = 5;
-/// Size of one compiled regular expression of a filter, in bytes.
-pub const FILTER_REGEX_BYTES_MAX: usize = spine_core::limits::REGEX_COMPILED_BYTES_MAX;
 
 /// Leaf certificates that one cache keeps. Further ones replace others, which are signed again when they are
 /// needed.

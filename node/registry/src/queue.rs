@@ -420,12 +420,6 @@ impl PlaceAttempt {
         self.leaving().await.unwrap_or_else(|_| Err(place_may_remain(&Error::ShuttingDown)))
     }
 
-    /// Like [`give_up`](Self::give_up), without its result.
-    #[deprecated(since = "0.6.0", note = "use `give_up`, which tells if the place may still exist")]
-    pub async fn leave(self) {
-        let _ = self.give_up().await;
-    }
-
     /// Ends an attempt whose wait has failed. Releases the place unless it must be kept.
     pub async fn fail(mut self, error: Error) -> PlaceFailure {
         if matches!(error, Error::Refused(Rejection::UnknownLease(_))) {

@@ -160,13 +160,6 @@ impl Context {
     pub fn with_default_deadline(&self) -> Self {
         Self { deadline: Instant::now() + crate::limits::REQUEST_DEADLINE, ..self.clone() }
     }
-
-    /// Earlier name of [`with_default_deadline`](Self::with_default_deadline).
-    #[must_use]
-    #[deprecated(since = "0.4.0", note = "renamed to `with_default_deadline`")]
-    pub fn renewed(&self) -> Self {
-        self.with_default_deadline()
-    }
 }
 
 /// Secret from a request. Its `Debug` output doesn't contain it.

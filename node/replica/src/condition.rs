@@ -89,10 +89,6 @@ pub struct PeerStatus {
     peer_overloaded_at: Mutex<Option<Duration>>,
 }
 
-/// Earlier name of [`PeerStatus`].
-#[deprecated(note = "renamed to `PeerStatus`")]
-pub type Condition = PeerStatus;
-
 /// Release data of a server: since when it runs its release, and for how long it holds a newer feature level
 /// back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -374,8 +370,4 @@ impl LogObserver for FlushTimer {
     fn segment_unprepared(&self) {
         self.metrics.segment_unprepared();
     }
-}
-
-crate::renamed! {
-    Seen => KnownCondition,
 }

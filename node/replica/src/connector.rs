@@ -8,9 +8,8 @@ use http_body_util::Full;
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore, SignatureScheme, client::ResolvesClientCert, sign::CertifiedKey};
-use spine_net::{ClientTls, Stream, certified_key};
-pub use spine_net::{DialError, dial, secure};
+use rustls::{SignatureScheme, client::ResolvesClientCert, sign::CertifiedKey};
+use spine_net::{Stream, certified_key};
 
 use crate::{
     limits::PROBE_HEAD_BYTES_MAX,
@@ -83,37 +82,4 @@ fn identity(certificate: &PemFile, key: &PemFile) -> Result<Arc<CertifiedKey>, T
         key: key.clone(),
         source: source.into(),
     })
-}
-
-/// TLS settings of a client that trusts `roots` and shows no certificate.
-pub fn trusting(roots: impl Into<Arc<RootCertStore>>) -> Arc<ClientConfig> {
-    Arc::new(ClientTls::trusting(Arc::unwrap_or_clone(roots.into()).into()).offering(&[]))
-}
-
-/// TLS settings of a client that trusts `roots`, and shows the certificate that some files have at each handshake.
-///
-/// # Errors
-/// The files are unusable now.
-pub fn identifying(
-    roots: impl Into<Arc<RootCertStore>>,
-    certificate: PemFile,
-    key: PemFile,
-) -> Result<Arc<ClientConfig>, TlsError> {
-    let tls = ClientTls::trusting(Arc::unwrap_or_clone(roots.into()).into());
-    Ok(Arc::new(tls.showing(identity_in(certificate, key)?).offering(&[])))
-}
-
-/// Root certificates of this machine.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct SystemRoots {
-    /// The usable certificates.
-    pub usable: RootCertStore,
-}
-
-impl SystemRoots {
-    /// Reads the certificates from the disk.
-    pub fn load() -> Self {
-        Self { usable: spine_net::Authorities::of_machine().into() }
-    }
 }

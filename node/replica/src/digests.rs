@@ -30,10 +30,6 @@ pub struct DigestAtIndex {
     pub digest: u128,
 }
 
-/// Earlier name of [`DigestAtIndex`].
-#[deprecated(note = "renamed to `DigestAtIndex`")]
-pub type Mark = DigestAtIndex;
-
 impl DigestAtIndex {
     /// Number of the mark. Servers record the marks of one number after the same entry.
     fn number(&self) -> u64 {

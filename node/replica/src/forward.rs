@@ -54,7 +54,3 @@ pub enum CallError {
     #[error("no answer: {0}")]
     Lost(String),
 }
-
-#[doc(hidden)]
-#[deprecated(since = "0.4.0", note = "renamed to `LeaderClient`")]
-pub use self::LeaderClient as Way;

@@ -382,10 +382,6 @@ fn removed_member(view: View<'_>) -> Option<MemberName> {
     gone.next().map(|member| MemberName { name: member.name.clone(), id: member.id })
 }
 
-crate::renamed! {
-    Heard => LastContacts,
-}
-
 #[cfg(test)]
 mod tests {
     use spine_core::{

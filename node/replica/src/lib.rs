@@ -43,7 +43,6 @@ pub mod preface;
 pub mod probe;
 pub mod raft;
 pub mod registry;
-mod renamed;
 mod spool;
 pub mod startup;
 mod tasks;
@@ -57,7 +56,6 @@ pub mod internal {
     pub use crate::embedded::{MainRuntime, as_part_of_node, occupancy::predecessors_ended};
 }
 
-use self::renamed::renamed;
 pub use self::{
     malformed::Malformed,
     node::{Node, NodeSettings},

@@ -123,7 +123,3 @@ impl LogDirectory {
         }
     }
 }
-
-crate::renamed! {
-    LogHome => LogDirectory,
-}

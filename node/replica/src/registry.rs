@@ -628,8 +628,3 @@ impl Registry for NodeRegistry {
         }
     }
 }
-
-crate::renamed! {
-    About => RegistrySettings,
-    Parts => RegistryParts,
-}

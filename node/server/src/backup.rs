@@ -48,14 +48,6 @@ use spine_storage::{checkpoint::CheckpointError, files::Open};
 
 use crate::config::LOCAL_BACKUPS;
 
-/// Earlier name of [`LoadedSnapshot`].
-#[deprecated(since = "0.4.0", note = "renamed to `LoadedSnapshot`")]
-pub type Loaded = LoadedSnapshot;
-
-/// Earlier name of [`SnapshotReadError`].
-#[deprecated(since = "0.4.0", note = "renamed to `SnapshotReadError`")]
-pub type ReadError = SnapshotReadError;
-
 /// Error while creating the data directory of a restored cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

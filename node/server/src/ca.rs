@@ -160,10 +160,6 @@ fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
     Ok(first_root(&status.cluster_id, registry.agreed_wall(world.clock.wall()), seal)?)
 }
 
-#[doc(hidden)]
-#[deprecated(since = "0.4.0", note = "moved to `seal`")]
-pub type SealKeyError = crate::seal::SealKeyError;
-
 #[cfg(test)]
 mod tests {
     use rcgen::KeyPair;

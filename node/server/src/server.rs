@@ -315,10 +315,6 @@ pub struct ServerLocations {
     pub data_dir: PathBuf,
 }
 
-/// Earlier name of [`ServerLocations`].
-#[deprecated(since = "0.4.0", note = "renamed to `ServerLocations`")]
-pub type Places = ServerLocations;
-
 impl Server {
     /// Starts a server. It answers requests once this returns.
     ///
@@ -451,12 +447,6 @@ impl Server {
         &self.locations
     }
 
-    /// Earlier name of [`locations`](Self::locations).
-    #[deprecated(since = "0.4.0", note = "renamed to `locations`")]
-    pub fn places(&self) -> &ServerLocations {
-        &self.locations
-    }
-
     /// Reads the certificates of all ports again. Open connections keep those of their handshake.
     ///
     /// # Errors
@@ -501,15 +491,6 @@ impl Server {
     /// The text says which file is wrong or was refused. The former definitions then stay.
     pub async fn apply_definitions(&self) -> Result<(), String> {
         self.definitions.reload().await
-    }
-
-    /// Earlier name of [`reload_certificate`](Self::reload_certificate).
-    ///
-    /// # Errors
-    /// As there.
-    #[deprecated(since = "0.4.0", note = "renamed to `reload_certificate`")]
-    pub fn renew_certificate(&self, config: &Config) -> Result<(), TlsError> {
-        self.reload_certificate(config)
     }
 
     /// Requests that need a credential at this server.

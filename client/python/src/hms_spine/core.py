@@ -16,11 +16,6 @@ from .serving import Serving
 from .settings import DEFAULT_URL, Settings
 from .transport import Transport
 
-# isort: split
-# Names that this module had in release 0.4.0.
-from .credential import Credential as Credential
-from .tls import TlsFiles as TlsFiles
-
 #: The variable `REG_URL`, or the URL of a registry on this machine.
 REG_URL = os.getenv("REG_URL", DEFAULT_URL)
 

@@ -20,11 +20,6 @@ from .exceptions import Forbidden, SpineError, Unavailable
 from .instance import Instance, Registration
 from .message import Answer, Operation, Request, Visibility, _changing
 
-# isort: split
-# Names that this module had in earlier releases.
-from .exceptions import Conflict as Conflict
-from .exceptions import NotFound as NotFound
-
 # Attempts at a compare-and-set of the key `services/NAME`, which other clients may change at the same time.
 _CAS_ATTEMPTS_MAX = 5
 

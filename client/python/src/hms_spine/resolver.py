@@ -14,16 +14,11 @@ from ._follow import REFRESH_TIME_MAX as _REFRESH_TIME_MAX
 from ._follow import Following as _Following
 from ._process import PerProcess as _PerProcess
 from .breaker import BreakerPolicy
-from .exceptions import SpineError
+from .exceptions import SpineError, trouble_of
 from .instance import Instance
 from .service import Service
 from .transport import CONNECT_TIMEOUT, Cut, Line, Transport
 from .watch import SplitWatch
-
-# isort: split
-# Names that this module had in release 0.6.0. The aliases export them for type checkers.
-from .exceptions import trouble_of as trouble_of  # noqa: PLC0414
-from .watch import Watch as Watch  # noqa: PLC0414
 
 # Seconds for which a new resolver waits for each server. Its program may be importing a module.
 _FIRST_READ_MAX = 1.0

@@ -21,14 +21,6 @@ from .exceptions import CircuitOpen, NonePasses, SpineError, Unavailable
 from .instance import Instance
 from .message import Visibility
 
-# isort: split
-# Names that this module had in release 0.5.0.
-from .message import Answer as Answer
-from .operations import health as health
-from .operations import instances_in as instances_in
-from .watch import Queries as Queries
-from .watch import Watch as Watch
-
 # Seconds for which a call must have run, so that its cancellation counts as a timeout.
 _TIMEOUT_MIN = 0.05
 

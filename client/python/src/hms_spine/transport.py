@@ -27,10 +27,6 @@ from .message import Answer, Operation, Request, T
 from .servers import Round as _Round
 from .servers import Server, Servers, _Attempt, answer_of
 
-# isort: split
-# Names that this module had in release 0.4.0.
-from .servers import index_of as index_of
-
 #: Seconds to wait for a connection. Short, because the next server may answer.
 CONNECT_TIMEOUT = 2.0
 

@@ -26,7 +26,7 @@ use spine_agent::{
 use spine_fixtures::{certificates::Certificates, wait};
 use spine_proto::v1;
 use spine_replica::{
-    World, connector,
+    World,
     tls::PemFile,
     world::net::{Listener, Net, OsNet, Stream},
 };
@@ -123,10 +123,11 @@ async fn server_and_agent() -> (Server, TlsAgent, Certificates) {
 async fn server_and_connection() -> (Server, Box<dyn Stream>) {
     let certificates = Certificates::new();
     let server = dev_server(with_https(&certificates)).await;
-    let mut config = connector::trusting(PemFile::new("CA", &certificates.ca()).authorities().unwrap());
-    Arc::make_mut(&mut config).alpn_protocols = vec![spine_consul::host::MULTIPLEXED.into()];
+    let authorities = PemFile::new("CA", &certificates.ca()).authorities().unwrap();
+    let mut config = spine_net::ClientTls::trusting(Arc::unwrap_or_clone(authorities).into()).offering(&[]);
+    config.alpn_protocols = vec![spine_consul::host::MULTIPLEXED.into()];
     let stream = OsNet.connect(server.locations().https.unwrap()).await.unwrap();
-    (server, connector::secure(stream, "localhost".try_into().unwrap(), config).await.unwrap())
+    (server, spine_net::secure(stream, "localhost".try_into().unwrap(), Arc::new(config)).await.unwrap())
 }
 
 /// Line of a request that waits for the next change of a path's result.

@@ -79,12 +79,6 @@ impl RuleSet {
         self.evaluate_steps(&self.steps[self.steps_of(need)], need.access)
     }
 
-    /// Earlier name of [`evaluate`](Self::evaluate).
-    #[deprecated(since = "0.5.0", note = "renamed to `evaluate`")]
-    pub fn judge(&self, need: &Need) -> Verdict<'_> {
-        self.evaluate(need)
-    }
-
     /// True if an access to one item is allowed. Copies nothing.
     pub fn allows(&self, access: Access, resource: Resource, name: &[u8]) -> bool {
         let position = steps::find(&self.steps, resource, name);

@@ -18,14 +18,11 @@ use crate::{
     access::{SecretHash, UserLogin},
     codec,
     command::LeaseGrant,
-    feature::Feature,
     limits,
     outcome::Rejection,
     time::Ttl,
 };
 
-/// First feature level with the commands of etcd's API.
-pub const ETCD_RULES: u32 = Feature::Etcd.level();
 /// Name of the URL of etcd's API among the further addresses of a member.
 pub const ADDRESS_NAME: &str = "etcd";
 

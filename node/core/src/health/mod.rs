@@ -96,12 +96,6 @@ impl Check {
         let node = self.node.clone();
         Some(InstanceKey { node, id })
     }
-
-    /// Earlier name of [`instance_key`](Self::instance_key).
-    #[deprecated(since = "0.5.0", note = "renamed to `instance_key`")]
-    pub fn judged(&self) -> Option<InstanceKey> {
-        self.instance_key()
-    }
 }
 
 impl Serialize for Check {

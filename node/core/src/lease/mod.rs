@@ -84,12 +84,6 @@ impl Leases {
         self.rows.range((start, Bound::Unbounded)).map(|(id, _)| *id)
     }
 
-    /// Earlier name of [`ids_after`](Self::ids_after).
-    #[deprecated(since = "0.5.0", note = "renamed to `ids_after`")]
-    pub fn behind(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
-        self.ids_after(after)
-    }
-
     /// Terms of a lease. `None` for a plain lease, which only has a time to live.
     pub fn terms(&self, id: LeaseId) -> Option<&LeaseTerms> {
         self.terms.get(&id).map(|row| &row.terms)
@@ -175,20 +169,5 @@ impl LeaseTerms {
             Some(CheckKey { node, id: id.clone() })
         };
         self.node_checks.iter().chain(&self.service_checks).filter_map(key)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[expect(deprecated, reason = "the earlier name is the subject")]
-    fn the_earlier_name_of_ids_after_keeps_working() {
-        let mut leases = Leases::default();
-        for id in [1, 2] {
-            leases.rows.put(LeaseId(id), Lease { ttl: Ttl(0), create_index: Index(1) });
-        }
-        assert!(leases.behind(Some(LeaseId(1))).eq([LeaseId(2)]));
     }
 }

@@ -19,7 +19,3 @@ pub use self::{
     intention::{ANY_SERVICE, Callers, Intention},
     proxy::{METRICS_PORT_KEY, PROXY_KIND, Proxy, SIDECAR_SUFFIX, Upstream},
 };
-use crate::feature::Feature;
-
-/// First feature level with proxies, intentions and changes of the CA.
-pub const MESH_RULES: u32 = Feature::Mesh.level();

@@ -368,7 +368,7 @@ mod tests {
         assert!(query.check_regex().is_err());
         assert_eq!(&*query.resolved("x-web").target.service, "we");
 
-        let repeats = limits::QUERY_REGEX_BYTES_MAX / 20_000;
+        let repeats = limits::REGEX_COMPILED_BYTES_MAX / 20_000;
         query.template.as_mut().unwrap().regex = format!(r"\pL{{{repeats}}}").into();
         assert!(query.check_regex().is_err());
     }

@@ -13,10 +13,7 @@ use spine_core::{
     stored::{ConfigChange, ConfigEntry, ConfigKey, ConfigKind, ConfigUpdate},
 };
 use spine_model::config_entry::{self, parse_kind};
-use spine_registry::{
-    compiling,
-    registry::{Consistency, Error},
-};
+use spine_registry::{compiling, registry::Consistency};
 
 use super::{
     call::{Call, HandlerResult},
@@ -53,11 +50,6 @@ impl<'a> ConfigEntryWire<'a> {
             modify_index: row.modify_index.0,
         }
     }
-}
-
-/// Decodes and validates a config entry in JSON.
-pub fn decode_config_entry(json: &[u8]) -> Result<ConfigEntry, Error> {
-    Ok(config_entry::decode(json)?)
 }
 
 impl From<config_entry::Error> for Failure {

@@ -87,14 +87,13 @@ pub use self::{
         starting::StartingServer,
         token::ServerTokens,
     },
-    config_entry::decode_config_entry,
     host_dns::HostQuestion,
     metrics::{Metric, MetricValue},
     reply::WholeBody,
     routes::routes,
     session::lifetime::is_short_session,
 };
-use self::{cache::Cache, shared::SharedResponses, wire::Encoding};
+use self::{cache::Cache, shared::SharedResponses};
 
 /// Release of Consul whose behaviour this API reproduces. Clients depend on it.
 pub const CONSUL_VERSION: &str = "1.22.0";
@@ -172,12 +171,6 @@ pub fn router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
     ConsulService::new(registry, settings).into_router()
 }
 
-/// Like [`router`], with the hexadecimal encoding of `/hex` for all paths. It is meant for a separate
-/// listener, for clients that expect hexadecimal values and can't add `/hex` to their URL.
-pub fn hex_router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
-    ConsulService::with_encoding(registry, settings, Encoding::Hex).into_router()
-}
-
 /// Token of a request that isn't decoded yet.
 pub fn credential_of(
     uri: &http::Uri,
@@ -198,15 +191,10 @@ pub struct ConsulService(Arc<Dialect>);
 impl ConsulService {
     /// Creates the service of a server that is ready.
     pub fn new(registry: Arc<dyn Registry>, settings: Settings) -> Self {
-        Self::with_encoding(registry, settings, Encoding::Base64)
-    }
-
-    fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
         Self(Arc::new(Dialect {
             answers: SharedResponses::new(&*registry),
             registry,
             settings,
-            root_encoding,
             cache: Cache::default(),
             drawn: AtomicU64::new(0),
             leases: LeaseIdGenerator::default(),
@@ -244,8 +232,6 @@ impl tower::Service<Request> for ConsulService {
 struct Dialect {
     registry: Arc<dyn Registry>,
     settings: Settings,
-    /// Encoding of values if the path names no mount.
-    root_encoding: Encoding,
     cache: Cache,
     answers: SharedResponses,
     /// Count of the numbers that [`Dialect::draw`] has returned.

@@ -275,7 +275,7 @@ pub(crate) const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-con
 async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResult {
     let whole = parts.uri.path();
     let (path, encoding) =
-        below_hex_mount(whole).map_or((whole, dialect.root_encoding), |path| (path, Encoding::Hex));
+        below_hex_mount(whole).map_or((whole, Encoding::Base64), |path| (path, Encoding::Hex));
     let Some((route, rest)) = find(path) else {
         return unsupported::answer(path);
     };

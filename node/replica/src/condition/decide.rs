@@ -127,12 +127,6 @@ fn best<'a>(view: &DiskView, voters: impl Iterator<Item = &'a Voter>) -> Option<
     (own > other * SLOWER_TIMES).then_some(LeadershipTransfer { to: best.id, own, other })
 }
 
-crate::renamed! {
-    Step => LeadershipTransfer,
-    Stepping => TransferDecider,
-    View => DiskView,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -206,10 +206,6 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-crate::renamed! {
-    Telling => ConditionService,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -162,8 +162,3 @@ fn mark(message: &proto::DigestMark) -> Option<DigestAtIndex> {
         digest: u128::from_be_bytes((*message.digest).try_into().ok()?),
     })
 }
-
-crate::renamed! {
-    Comparing => DigestComparer,
-    Telling => DigestService,
-}

@@ -136,10 +136,6 @@ impl LeaderClient for LeaderConnection {
     }
 }
 
-crate::renamed! {
-    Remote => LeaderConnection,
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;

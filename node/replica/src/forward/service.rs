@@ -174,7 +174,3 @@ impl Forward for ForwardHandler {
         Ok(Response::new(proto::LinkAgesResponse { ages_ms: self.registry.link_ages() }))
     }
 }
-
-crate::renamed! {
-    Service => ForwardHandler,
-}

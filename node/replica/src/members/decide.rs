@@ -304,11 +304,5 @@ fn learners<'a>(members: impl Iterator<Item = (&'a u64, &'a MemberState)>) -> BT
     members.filter(|(_, member)| !member.votes).map(|(id, _)| *id).collect()
 }
 
-crate::renamed! {
-    Admission => JoinDecision,
-    Removal => RemovalDecision,
-    Wish => RemovalRequest,
-}
-
 #[cfg(test)]
 mod tests;

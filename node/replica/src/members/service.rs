@@ -113,7 +113,3 @@ impl MembershipHandler {
         }
     }
 }
-
-crate::renamed! {
-    Service => MembershipHandler,
-}

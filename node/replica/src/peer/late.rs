@@ -59,7 +59,3 @@ where
         }
     }
 }
-
-#[doc(hidden)]
-#[deprecated(since = "0.4.0", note = "renamed to `LateService`")]
-pub type Late<S> = LateService<S>;

@@ -9,7 +9,8 @@ use tonic_health::pb::{
 };
 
 use super::{ProbeOptions, ProbeResult, net::NetProber};
-use crate::{connector::DialError, limits::PROBE_ANSWER_BYTES_MAX, world::net::host_and_port};
+use crate::{limits::PROBE_ANSWER_BYTES_MAX, world::net::host_and_port};
+use spine_net::DialError;
 
 #[derive(Debug, thiserror::Error)]
 enum GrpcProbeError {

@@ -23,10 +23,8 @@ use super::{
     net::NetProber,
     redirect::{ProbeRequest, location},
 };
-use crate::{
-    connector::{self, DialError},
-    limits::PROBE_REDIRECTS_MAX,
-};
+use crate::{connector, limits::PROBE_REDIRECTS_MAX};
+use spine_net::DialError;
 
 /// User agent of probes whose definition names none.
 pub const USER_AGENT: &str = "Spine Health Check";

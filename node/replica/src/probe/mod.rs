@@ -40,7 +40,7 @@ pub use self::{
     options::ProbeOptions,
     scheduler::{OUTPUT_REPORT_INTERVAL, Probes},
 };
-use crate::connector::DialError;
+use spine_net::DialError;
 pub use spine_net::{Denied, Guard};
 
 /// Runs a probe. The scheduler's tests have their own implementation.
@@ -81,10 +81,6 @@ pub trait RemoteProber: Send + Sync + 'static {
     /// The reason why that server can't probe the target.
     async fn run(&self, server: &Member, check: &Check) -> Result<ProbeResult, String>;
 }
-
-/// Earlier name of [`ProbeResult`].
-#[deprecated(since = "0.4.0", note = "renamed to `ProbeResult`")]
-pub type Finding = ProbeResult;
 
 /// Result of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,8 @@
 use spine_core::{Status, TcpProbe};
 
 use super::{ProbeOptions, ProbeResult, net::NetProber};
-use crate::{connector::DialError, world::net::host_and_port};
+use crate::world::net::host_and_port;
+use spine_net::DialError;
 
 pub(super) async fn run(prober: &NetProber, probe: &TcpProbe, options: &ProbeOptions) -> ProbeResult {
     let address = &probe.address;

@@ -43,6 +43,7 @@ use crate::{
         boot_history::last_start,
         data_directory::{self, StoppedServer},
         identity::{ClusterId, Identity},
+        lineage::Lineage,
         peer_reports::PeerReports,
     },
     world::World,
@@ -352,17 +353,3 @@ mod node_id {
         u64::from_str_radix(&text, 16).map_err(D::Error::custom)
     }
 }
-
-crate::renamed! {
-    Loss => ExpectedLoss,
-    Place => LogEnd,
-    Said => ReportedState,
-    Surveyed => InspectedServer,
-    Unsafe => UnsafeRecovery,
-}
-
-#[doc(hidden)]
-#[deprecated(since = "0.4.0", note = "renamed to `assess` and `inspect`")]
-pub use self::{assess as judge, inspect as survey};
-#[doc(hidden)]
-pub use crate::startup::lineage::Lineage;

@@ -180,10 +180,6 @@ impl Roster {
     }
 }
 
-crate::renamed! {
-    Seat => RosterMember,
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -121,7 +121,3 @@ impl RuntimeThread {
         Ok((handle.recv().map_err(io::Error::other)??, Self { leave, thread }))
     }
 }
-
-crate::renamed! {
-    Lodging => RaftRuntime,
-}

@@ -8,7 +8,7 @@ use spine_core::{
     Command, Dialect, Entry, Member, MemberAddresses, MemberName, NodeName, RULES_KNOWN, Request, Revision,
     State, Time, WallTime,
     access::RequestAuthor,
-    etcd::{ADDRESS_NAME, ETCD_RULES},
+    etcd::ADDRESS_NAME,
     snapshot::{Header, Restore, chunks},
 };
 use spine_fixtures::node::put;
@@ -115,7 +115,9 @@ impl Play {
 
 #[test]
 fn an_apiserver_is_the_only_one_to_compact_also_before_the_upgrade_is_final() {
-    for (level, value_bytes) in [(RULES_KNOWN, 0), (RULES_KNOWN, 32 << 10), (ETCD_RULES, 0)] {
+    for (level, value_bytes) in
+        [(RULES_KNOWN, 0), (RULES_KNOWN, 32 << 10), (spine_core::Feature::Etcd.level(), 0)]
+    {
         let mut play = Play { value_bytes, ..Play::new(serving(ROOMY), level) };
         let mut compacted = Revision(0);
         play.run(5);

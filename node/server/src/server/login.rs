@@ -96,7 +96,7 @@ impl LoginClient {
         if url.scheme() != "http" {
             let name =
                 ServerName::try_from(without_brackets(host).to_owned()).map_err(|error| error.to_string())?;
-            let secured = connector::secure(stream, name, self.tls(&request.ca)?).await;
+            let secured = spine_net::secure(stream, name, self.tls(&request.ca)?).await;
             stream = secured.map_err(|error| error.to_string())?;
         }
         connector::exchange(stream, message, read_body).await.map_err(|error| error.to_string())?

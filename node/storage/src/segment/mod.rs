@@ -69,10 +69,6 @@ pub struct SegmentLogDirectory {
     pub hooks: LogHooks,
 }
 
-/// Earlier name of [`SegmentLogDirectory`].
-#[deprecated(since = "0.4.0", note = "renamed to `SegmentLogDirectory`")]
-pub type LogPlace = SegmentLogDirectory;
-
 impl SegmentLogDirectory {
     /// Returns true if there is a log. It exists once [`create`](Self::create) has made its identity durable.
     pub fn exists(&self) -> Result<bool, LogError> {

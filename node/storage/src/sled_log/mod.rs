@@ -81,10 +81,6 @@ pub struct SledLogDirectory {
     pub hooks: LogHooks,
 }
 
-/// Earlier name of [`SledLogDirectory`].
-#[deprecated(since = "0.4.0", note = "renamed to `SledLogDirectory`")]
-pub type SledLogPlace = SledLogDirectory;
-
 impl SledLogDirectory {
     /// Returns true if there is a log. It exists once [`create`](Self::create) has made its identity durable.
     ///

@@ -15,11 +15,6 @@ from .resolver import Resolver
 from .serving import Serving
 from .transport import Transport
 
-# isort: split
-# Names that this module had in release 0.4.0.
-from ..credential import Credential as Credential
-from ..tls import TlsFiles as TlsFiles
-
 
 class Spine:
     """Client of the registry for asyncio. Belongs to no event loop.

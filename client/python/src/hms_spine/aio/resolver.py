@@ -19,11 +19,6 @@ from ..service import Service
 from ..watch import SplitWatch
 from .transport import Transport
 
-# isort: split
-# Names that this module had in release 0.6.0. The aliases export them for type checkers.
-from ..exceptions import trouble_of as trouble_of  # noqa: PLC0414
-from ..watch import Watch as Watch  # noqa: PLC0414
-
 
 class Resolver:
     """Cache of the instances of one service, with a circuit breaker for each instance.

@@ -11,13 +11,6 @@ from ..instance import Registration
 from ..transport import Transport as _ThreadedTransport
 from .transport import Transport
 
-# isort: split
-# Names that this module had in release 0.6.0. The aliases export them for type checkers.
-from .. import operations as operations  # noqa: PLC0414
-from ..exceptions import SpineError as SpineError  # noqa: PLC0414
-from ..exceptions import Unavailable as Unavailable  # noqa: PLC0414
-from ..serving import Rhythm as Rhythm  # noqa: PLC0414
-
 # Seconds for which a repeat waits for the event loop.
 _LOOP_WAIT = 1.0
 

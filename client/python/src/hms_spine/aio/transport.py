@@ -23,10 +23,6 @@ from ..servers import Server, Servers, _Attempt, answer_of
 from ..transport import _CLOSED, CONNECT_TIMEOUT, HEADERS, too_long
 from ._connection import Connection as _Connection
 
-# isort: split
-# Names that this module had in release 0.4.0.
-from ..servers import index_of as index_of
-
 _HEAD_BYTES_MAX = 64 * 1024
 
 

@@ -418,7 +418,7 @@ async fn filters_are_limited() {
     for (regex, reason) in [
         ("x{1000}{100}", "with its repetitions written out".to_owned()),
         (r"(?i)\p{Any}\p{Any}", "ignores case in classes".to_owned()),
-        (r"\pL{100}", format!("larger than {} bytes", limits::FILTER_REGEX_BYTES_MAX)),
+        (r"\pL{100}", format!("larger than {} bytes", spine_core::limits::REGEX_COMPILED_BYTES_MAX)),
     ] {
         let said = filter(&router, &format!("Node matches `{regex}`")).await.unwrap_err();
         assert!(said.contains(&reason), "{said}");

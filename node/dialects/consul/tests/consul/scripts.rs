@@ -17,7 +17,7 @@ use axum::{Router, body::Body, extract::ConnectInfo};
 use goldenscript::{Command, Context, Runner};
 use http::{HeaderMap, Method, Request, Response, header};
 use http_body_util::BodyExt;
-use spine_consul::{NOTATION, hex_router, router};
+use spine_consul::{NOTATION, router};
 use spine_core::{
     CaRoot, Command as Change, Dialect, GovernanceChange, GovernanceUpdate, Member, MemberReport,
     MemberStatus, NodeName, Ttl, WallTime,
@@ -61,15 +61,6 @@ fn a_script_with_another_output_fails() {
         goldenscript::generate(&mut Script::default(), "GET \"/v1/status/leader\"\n---\n200 \"elsewhere\"\n")
             .expect("it runs");
     assert!(output.contains("\"n1.example:8300\"") && !output.contains("elsewhere"), "{output}");
-}
-
-#[test]
-fn a_listener_can_have_the_hex_mount_at_its_root() {
-    let mut script = Script::default();
-    script.router = hex_router(script.local.clone(), settings());
-    let session = "PUT \"/v1/kv/a\" '{\"Value\":\"6869\"}'\nGET \"/v1/kv/a\"\nGET \"/v1/kv/a?raw\"\n---\n";
-    let output = goldenscript::generate(&mut script, session).expect("it runs");
-    assert!(output.contains(r#""Value":"6869""#) && output.contains("\nhi\n"), "{output}");
 }
 
 /// Registry with one server, the Consul API in front of it, and requests that wait for a response.
