@@ -30,27 +30,18 @@
 //! program's panic hook is called first.
 //!
 //! This crate has no code of its own but the program `spine`. It gathers the crates of a server under one
-//! name. Modules that this page doesn't show are the server's machinery: what earlier releases offered in
-//! them keeps compiling, and what is new in them may change.
+//! name.
 
-#[cfg(not(feature = "server"))]
-mod unused_limits;
-
-pub use spine_api;
 #[cfg(feature = "server")]
 pub use spine_client;
 pub use spine_core;
+pub use spine_registry as spine_api;
 #[doc(inline)]
 pub use spine_replica::{
     Node, NodeSettings, World,
-    metrics_sink::Uncounted,
-    node::{PeerPort, PeerSettings},
-    raft::Peer,
-};
-#[doc(hidden)]
-pub use spine_replica::{
-    condition, digests, forward, leader, members, metrics_sink, node, peer, probe, raft, registry, startup,
-    trace, world,
+    metrics_sink::{self, Uncounted},
+    node::{self, PeerPort, PeerSettings},
+    raft::{self, Peer},
 };
 #[cfg(feature = "server")]
 #[doc(inline)]
@@ -59,36 +50,3 @@ pub use spine_server::{
     server::{ServeError, Server},
     setup,
 };
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use {
-    spine_agent as agent, spine_cli as cli,
-    spine_server::{backup, ca, config, control, core_dumps, machine, seal, server, telemetry},
-};
-
-#[doc(hidden)]
-pub mod limits {
-    pub use spine_replica::limits::*;
-    #[cfg(feature = "server")]
-    pub use {spine_agent::limits::*, spine_server::limits::*};
-
-    #[cfg(not(feature = "server"))]
-    pub use crate::unused_limits::*;
-}
-
-#[doc(hidden)]
-pub mod storage {
-    pub use spine_replica::log_directory as place;
-    pub use spine_storage::{log, memory, segment, sled, sled_log};
-
-    pub mod checkpoint {
-        pub use spine_storage::checkpoint::*;
-    }
-}
-
-#[doc(hidden)]
-pub mod tls {
-    pub use spine_replica::tls::*;
-    #[cfg(feature = "server")]
-    pub use spine_server::tls_authority as authority;
-}

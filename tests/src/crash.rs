@@ -6,11 +6,9 @@
 
 use std::{fmt, sync::Arc};
 
-use spine_node::{
-    NodeSettings, World,
-    storage::{memory::MemoryEngine, segment::LogOptions},
-    world::{RaftHome, clock::OsClock, net::OsNet, rng::OsRng},
-};
+use spine_node::{NodeSettings, World};
+use spine_replica::world::{RaftHome, clock::OsClock, net::OsNet, rng::OsRng};
+use spine_storage::{memory::MemoryEngine, segment::LogOptions};
 
 use crate::disk::{Rng, SimDisk, Unlocked};
 

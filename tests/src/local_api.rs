@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use spine_api::{Context, Registry, local::Local, native};
 use spine_core::{Command, Dialect, Member, NodeName};
+use spine_registry::{Context, Registry, local::Local};
 use tokio::{net::TcpListener, runtime::Runtime};
 use tonic::transport::{Server, server::TcpIncoming};
 use tower::util::MapRequestLayer;
@@ -50,7 +50,7 @@ impl LocalApi {
             .expect("a thread can be started");
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("it belongs to this runtime now");
-            let routes = native::services(registry, native::Settings::default());
+            let routes = spine_native::services(registry, spine_native::Settings::default());
             let hide_feed = move |mut request: http::Request<tonic::body::Body>| {
                 if !has_feed && request.uri().path().starts_with("/spine.v1.Feed/") {
                     *request.uri_mut() = http::Uri::from_static("/spine.v1.Unknown/Follow");

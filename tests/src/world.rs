@@ -18,18 +18,16 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use spine_core::WallTime;
-use spine_node::{
-    World,
-    storage::{
-        log::{LogError, LogStore},
-        memory::MemoryEngine,
-        segment::{Driver, Opened},
-    },
-    world::{
-        RaftHome,
-        clock::Clock,
-        net::{Listener, Net, Stream},
-    },
+use spine_node::World;
+use spine_replica::world::{
+    RaftHome,
+    clock::Clock,
+    net::{Listener, Net, Stream},
+};
+use spine_storage::{
+    log::{LogError, LogStore},
+    memory::MemoryEngine,
+    segment::{Driver, Opened},
 };
 use tokio::{sync::Notify, time::timeout};
 use turmoil::net::{TcpListener, TcpStream};
@@ -303,7 +301,7 @@ impl fmt::Debug for SharedRng {
     }
 }
 
-impl spine_node::world::rng::Rng for SharedRng {
+impl spine_replica::world::rng::Rng for SharedRng {
     fn bits(&self) -> u64 {
         self.with(Rng::next_u64)
     }

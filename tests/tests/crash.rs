@@ -20,7 +20,7 @@ use std::{
 
 use reqwest::blocking::Client;
 use spine_core::{State, snapshot};
-use spine_node::backup::file::{Head, Writer};
+use spine_server::backup::file::{Head, Writer};
 use spine_testbed::ext4::Ext4;
 use spine_tests::{
     crash::{WriterProgress, WrongNumber, key},

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, net::SocketAddr, process::Command, time::Duration};
 
 use serde_json::{Value, json};
-use spine_node::telemetry::metrics::SERIES;
+use spine_server::telemetry::metrics::SERIES;
 use spine_tests::{
     cluster::Cluster,
     compat, http,

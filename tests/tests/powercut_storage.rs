@@ -20,15 +20,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use spine_node::{
-    storage::{
-        checkpoint::{CheckpointError, Chunk, Chunks, Engine, Header},
-        log::{LogEngine, LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write},
-        segment::SegmentLogDirectory,
-        sled::{SledEngine, SledOptions},
-        sled_log::SledLogDirectory,
-    },
-    world::files::OsFiles,
+use spine_replica::world::files::OsFiles;
+use spine_storage::{
+    checkpoint::{CheckpointError, Chunk, Chunks, Engine, Header},
+    log::{LogEngine, LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write},
+    segment::SegmentLogDirectory,
+    sled::{SledEngine, SledOptions},
+    sled_log::SledLogDirectory,
 };
 use spine_testbed::{ext4::Ext4, process::without_flushes};
 use spine_tests::{disk::Rng, namespace::sealed, rounds::rounds};

@@ -2,7 +2,7 @@
 //! [`Rejection::TooLarge`](crate::Rejection::TooLarge) or [`Rejection::TooMany`](crate::Rejection::TooMany),
 //! which name the limit. The limits belong to the feature level: they must be the same on every node, and
 //! can't change for entries that were validated against them. Limits outside the state, for bodies,
-//! connections and queues, are in the `limits` modules of `spine-api` and of the node.
+//! connections and queues, are in the `limits` modules of the other crates.
 //!
 //! The leader counts the work of each command, refuses too much, and ends an entry before it becomes too expensive.
 //! Invariant: no deletion is refused for its work.

@@ -8,16 +8,17 @@ mod typed;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use spine_api::{Context, Registry, access::hash_secret, consul::NOTATION, local::Local, login::Identities};
 use spine_client::{
     Client, Error,
     proto::{DeleteObjectRequest, ObjectKind, PutObjectRequest, PutObjectResponse},
 };
+use spine_consul::NOTATION;
 use spine_core::{
     Command, Dialect, GovernanceChange, GovernanceUpdate, NodeName, RULES_KNOWN, Ttl,
     access::{AccessSettings, GLOBAL_MANAGEMENT, Mode, Token},
 };
 use spine_fixtures::issuer::{Issuer, TestLoginHost};
+use spine_registry::{Context, Registry, access::hash_secret, local::Local, login::Identities};
 use tokio::task::JoinSet;
 
 use crate::cli::listen;
@@ -223,11 +224,11 @@ async fn a_long_list_comes_in_pages_and_a_long_object_is_refused() {
     let policy =
         |name: &str, bytes| request(ObjectKind::Policy, &json!({ "Name": name, "Rules": " ".repeat(bytes) }));
     for name in ["e", "d", "c", "b", "a"] {
-        client.objects().put(policy(name, spine_api::limits::PAGE_BYTES_MAX / 3)).await.unwrap();
+        client.objects().put(policy(name, spine_native::limits::PAGE_BYTES_MAX / 3)).await.unwrap();
     }
     let listed = client.objects().list(ObjectKind::Policy).await.unwrap();
     let names: Vec<_> = listed.iter().map(|policy| policy.name.as_str()).collect();
     assert_eq!(names, ["a", "b", "builtin/global-read-only", "c", "d", "e", "global-management"]);
-    let long = client.objects().put(policy("f", spine_api::limits::BODY_BYTES_MAX)).await;
+    let long = client.objects().put(policy("f", spine_registry::limits::BODY_BYTES_MAX)).await;
     assert!(refusal(long).contains("bytes long"));
 }

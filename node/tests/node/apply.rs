@@ -14,8 +14,8 @@ use std::{
 use clap::{CommandFactory, Parser};
 use indicatif::ProgressDrawTarget;
 use serde_json::{Value, json};
+use spine_cli::{ClientCommand, Streams};
 use spine_fixtures::cluster::own_host;
-use spine_node::cli::{self, ClientCommand, Streams};
 
 use crate::support::process::ServerProcess;
 
@@ -97,7 +97,7 @@ impl Site {
             known: None,
             progress: &ProgressDrawTarget::hidden,
         };
-        let running = cli::run(program.command, Program::command(), &mut streams);
+        let running = spine_cli::run(program.command, Program::command(), &mut streams);
         let code = tokio::runtime::Runtime::new().unwrap().block_on(running).code();
         let exit = if code == 0 { String::new() } else { format!("exit {code}\n") };
         format!("{}{}{exit}", out.0, String::from_utf8(err).unwrap()).replace(&root, "")

@@ -25,16 +25,12 @@ use goldenscript::{Argument, Command, Context, Runner};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use indicatif::ProgressDrawTarget;
-use spine_api::{
-    Context as Call, Registry,
-    consul::ConsulService,
-    local::Local,
-    native::{Settings, services},
-    seal::SealKeys,
-};
+use spine_cli::{ClientCommand, Exit, Streams, aliases};
+use spine_consul::ConsulService;
 use spine_core::{Command as Change, Dialect, Member, NodeName, RULES_KNOWN, Ttl};
 use spine_fixtures::issuer::Issuer;
-use spine_node::cli::{self, ClientCommand, Exit, Streams, aliases};
+use spine_native::{Settings, services};
+use spine_registry::{Context as Call, Registry, local::Local, seal::SealKeys};
 use tokio::{
     net::TcpListener,
     runtime::Runtime,
@@ -559,7 +555,7 @@ impl Script {
             let program = match matches.and_then(|matches| Program::from_arg_matches(&matches)) {
                 Ok(program) => program,
                 Err(error) => {
-                    let error = cli::without_credentials(error);
+                    let error = spine_cli::without_credentials(error);
                     return (Exit::Usage, String::new(), error.to_string());
                 }
             };
@@ -574,7 +570,7 @@ impl Script {
                 known: known.as_deref(),
                 progress: &target,
             };
-            let running = cli::run(program.command, Program::command(), &mut streams);
+            let running = spine_cli::run(program.command, Program::command(), &mut streams);
             let exit = tokio::time::timeout(PATIENCE, running).await.expect("no command goes on for ever");
             (exit, String::from_utf8_lossy(&out).into_owned(), String::from_utf8_lossy(&err).into_owned())
         }

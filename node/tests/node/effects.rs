@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, fs};
 
 use clap::{Command, Subcommand};
 use serde_json::json;
+use spine_cli::ClientCommand;
 use spine_fixtures::issuer::Issuer;
-use spine_node::cli::ClientCommand;
 
 use crate::support::user::User;
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Command, Subcommand};
-use spine_node::cli::ClientCommand;
+use spine_cli::ClientCommand;
 
 use crate::support::user::{SPINE, User};
 

@@ -14,8 +14,9 @@ use std::{
 };
 
 use serde_json::Value;
-use spine_node::{
-    World, backup,
+use spine_node::World;
+use spine_server::{
+    backup,
     config::{Config, HostPort, Mode, Options, OrOff},
     server::Server,
 };

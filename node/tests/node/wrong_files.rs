@@ -12,9 +12,8 @@ use std::{
 };
 
 use clap::{Command, Subcommand};
-use spine_cli::limits;
+use spine_cli::{ClientCommand, limits};
 use spine_fixtures::cluster::own_host;
-use spine_node::cli::ClientCommand;
 use spine_testbed::wait;
 
 use crate::support::user::{PATIENCE, SPINE, Server, TOKEN, User};

@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
 };
 
-use spine_node::world::net::Stream;
+use spine_replica::world::net::Stream;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink},
     net::TcpStream,

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use spine_node::storage::log::{LogEntry, LogStore, Position};
 use spine_proto::internal::v1 as proto;
+use spine_storage::log::{LogEntry, LogStore, Position};
 
 /// First bytes of an entry that holds a membership.
 const MEMBERSHIP: [u8; 2] = [0xff, 0xff];

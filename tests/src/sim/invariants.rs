@@ -7,9 +7,9 @@
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use prost::Message;
-use spine_api::{NodeStatus, Role};
-use spine_node::storage::log::LogStore;
 use spine_proto::internal::v1 as proto;
+use spine_registry::{NodeStatus, Role};
+use spine_storage::log::LogStore;
 use spine_tests::trace::Trace;
 
 use crate::{

@@ -20,15 +20,15 @@ use futures::{
     StreamExt,
     stream::{self, FuturesUnordered},
 };
-use spine_api::{AdminCommand, Error, NodeStatus, Registry, native};
 use spine_core::{Dialect, NodeName};
-use spine_node::{
-    Node, NodeSettings,
+use spine_node::{Node, NodeSettings};
+use spine_registry::{AdminCommand, Error, NodeStatus, Registry};
+use spine_replica::{
     metrics_sink::NodeMetrics,
     node::{PeerPort, PeerSettings},
     raft::{Peer, roster::Roster},
-    storage::segment::LogOptions,
 };
+use spine_storage::segment::LogOptions;
 use spine_tests::trace::Trace;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -335,7 +335,7 @@ impl SimServer {
             let accepted = listener.accept().await.map(|(stream, _)| Accepted(stream));
             Some((accepted, listener))
         });
-        let routes = native::services(node.registry(), native::Settings::default());
+        let routes = spine_native::services(node.registry(), spine_native::Settings::default());
         let server = Server::builder().add_routes(routes).serve_with_incoming(incoming);
         tokio::select! {
             biased;
@@ -397,7 +397,7 @@ impl SimServer {
             ServerCommand::Leave => AdminCommand::Leave,
             ServerCommand::Stop => return Ok(()),
         };
-        let cx = spine_api::Context::new(Dialect::Internal);
+        let cx = spine_registry::Context::new(Dialect::Internal);
         match node.registry().admin(&cx, command).await {
             // An earlier request removed the member, and its response was lost.
             Ok(_) | Err(Error::NoMember(_)) => Ok(()),
@@ -412,7 +412,7 @@ impl SimServer {
         loop {
             let share = rng.with(|rng| u32::try_from(1 + rng.below(8)).expect("below 9"));
             tokio::time::sleep(every * share / 4).await;
-            let cx = spine_api::Context::new(Dialect::Internal);
+            let cx = spine_registry::Context::new(Dialect::Internal);
             let written = registry.admin(&cx, AdminCommand::Checkpoint).await;
             self.trace.record(name(self.number), format_args!("checkpoint: {written:?}"));
         }

@@ -7,12 +7,12 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use spine_api::{Context, Registry, access::hash_secret, registry::Credential};
 use spine_core::{
     Command, Dialect, GovernanceChange, GovernanceUpdate,
     access::{Access, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
 };
-use spine_node::leader::{ConfiguredGovernance, ManagementToken};
+use spine_registry::{Context, Registry, access::hash_secret, registry::Credential};
+use spine_replica::leader::{ConfiguredGovernance, ManagementToken};
 use spine_tests::disk::Rng;
 
 use crate::{

@@ -3,7 +3,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, fmt, rc::Rc, time::Duration};
 
-use spine_api::Role;
+use spine_registry::Role;
 use spine_tests::trace::{Summary, Trace};
 use turmoil::Sim;
 

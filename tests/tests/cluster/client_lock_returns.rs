@@ -4,16 +4,14 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use spine_api::{
-    AdminCommand, AdminOutcome, Context, Error, NodeStatus, Registry,
-    access::AccessControl,
-    hub::Hub,
-    local::Local,
-    native::{Settings, services},
-};
 use spine_client::{Client, Lease, Op};
 use spine_core::{Applied, Command, NodeName, Renewal, Renewed, State, TxnOp};
 use spine_fixtures::wait::until_true;
+use spine_native::{Settings, services};
+use spine_registry::{
+    AdminCommand, AdminOutcome, Context, Error, NodeStatus, Registry, access::AccessControl, hub::Hub,
+    local::Local,
+};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;

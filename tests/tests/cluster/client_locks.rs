@@ -3,14 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use spine_api::{
-    Context, Registry,
-    local::Local,
-    native::{Settings, services},
-};
 use spine_client::{Client, Compare, Error, KeyRange, LeaseId, LeaseLost, Op};
 use spine_core::{Command, Dialect, NodeName, Time, Ttl};
 use spine_fixtures::wait::until_true;
+use spine_native::{Settings, services};
+use spine_registry::{Context, Registry, local::Local};
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;

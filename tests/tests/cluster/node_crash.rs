@@ -5,9 +5,10 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use spine_api::{AdminCommand, Context, Error, Registry};
 use spine_core::{Command, Dialect, GetKey, Guard, Put, Query, Repeat};
-use spine_node::{Node, metrics_sink::Uncounted};
+use spine_node::Node;
+use spine_registry::{AdminCommand, Context, Error, Registry};
+use spine_replica::metrics_sink::Uncounted;
 use spine_tests::{
     crash::{DurableState, WriterProgress, WrongNumber, key},
     disk::{Faults, Rng},

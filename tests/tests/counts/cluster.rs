@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use spine_api::Registry;
 use spine_core::{
     WallTime,
     access::{Access, NamePattern, Resource, Rule, RuleSet},
@@ -15,6 +14,7 @@ use spine_core::{
 use spine_fixtures::certificates::Certificates;
 use spine_grant::{NewGrant, PUBLIC_KEY_FILE, Restrictions, SigningKey, issue};
 use spine_node::World;
+use spine_registry::Registry;
 use spine_server::{
     config::{Config, Mode, Options},
     server::Server,

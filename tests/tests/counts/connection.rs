@@ -12,7 +12,7 @@ use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use spine_node::world::net::Stream;
+use spine_replica::world::net::Stream;
 use tokio_rustls::TlsConnector;
 
 use crate::{

@@ -12,7 +12,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use spine_node::world::net::{Listener, Net, Stream};
+use spine_replica::world::net::{Listener, Net, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::cluster::PEER_PORT;

@@ -18,10 +18,12 @@ use spine_fixtures::{
 use spine_node::{
     Node, NodeSettings, Options, PeerPort, PeerSettings, ServeError, Server, Uncounted, World,
     setup::{Founding, Setup},
+};
+use spine_registry::Registry;
+use spine_replica::{
     startup::StartError,
     world::net::{Net, OsNet},
 };
-use spine_registry::Registry;
 use spine_tests::spine_process::free_address;
 use tokio::{net::TcpStream, runtime::Runtime, time::timeout};
 

@@ -14,9 +14,10 @@ use spine_core::NodeName;
 use spine_fixtures::node;
 use spine_node::{
     Config, HostPort, Node, NodeSettings, Options, OrOff, Peer, PeerPort, PeerSettings, Server, Uncounted,
-    World, config::Mode,
+    World,
 };
 use spine_registry::{Registry, Role};
+use spine_server::config::Mode;
 use spine_tests::{spine_process::free_address, wait};
 use tokio::{
     runtime::{self, Handle},

@@ -9,9 +9,9 @@ use spine_client::{Error, Registration, Topic, proto::GovernanceMode};
 use spine_fixtures::certificates::Certificates;
 use spine_node::{
     Config, HostPort, Options, OrOff, Server, World,
-    config::Mode,
     setup::{Founding, Setup},
 };
+use spine_server::config::Mode;
 
 use crate::{refusal, spine};
 

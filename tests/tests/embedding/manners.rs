@@ -13,7 +13,8 @@ use std::{
 use futures::future::join_all;
 use rustls::crypto::CryptoProvider;
 use spine_fixtures::node::{self, write};
-use spine_node::{Node, Options, Server, Uncounted, World, limits::RAFT_EVENT_BURST_MAX};
+use spine_node::{Node, Options, Server, Uncounted, World};
+use spine_replica::limits::RAFT_EVENT_BURST_MAX;
 use spine_tests::wait;
 use tokio::{net::TcpListener, runtime::Runtime, time::timeout};
 use tracing_subscriber::{Layer, filter::LevelFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt};

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fs, sync::Arc};
 
 use regex::Regex;
+use spine_cli::{ADVICE, DIFFERS, Exit};
 use spine_core::{
     CheckId, Index, InstanceId, LeaseId, NodeName, Rejection, Revision, SessionId, WallTime,
     access::{Access, Need, Reason, Refusal, Resource, Stale},
@@ -10,7 +11,6 @@ use spine_core::{
     identity::{IdentityRejection, IdentityRole},
     link::LinkRejection,
 };
-use spine_node::cli::{ADVICE, DIFFERS, Exit};
 use tonic::Status;
 
 use crate::{
@@ -78,7 +78,7 @@ fn exit_codes() -> [[String; 2]; 9] {
 
 fn cells(rejection: &Rejection) -> [String; 5] {
     let row = rejection.row();
-    let status = Status::from(spine_api::Error::Refused(rejection.clone())).code();
+    let status = Status::from(spine_registry::Error::Refused(rejection.clone())).code();
     // gRPC calls `NotFound` `NOT_FOUND`.
     let status = format!("{status:?}");
     let words =

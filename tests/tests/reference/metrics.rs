@@ -1,6 +1,6 @@
 //! Page of the metrics.
 
-use spine_node::telemetry::metrics::SERIES;
+use spine_server::telemetry::metrics::SERIES;
 use spine_tests::{http, spine_process::SpineProcess};
 
 use crate::markdown::{Page, from_plain};

@@ -29,7 +29,7 @@ pub(crate) enum Form {
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let mut routes = Vec::new();
     for is_of_agent in [false, true] {
-        let consul = spine_api::consul::routes().map(|(method, path)| Route::http(Port::Http, method, path));
+        let consul = spine_consul::routes().map(|(method, path)| Route::http(Port::Http, method, path));
         let dns = found("dialects/dns/src/question.rs", r#"\("(\w+)", Kind::"#);
         let dns = dns.into_iter().chain(["arpa".to_owned()]);
         let dns = dns.map(|kind| Route::new(format!("DNS {kind}"), Port::Dns, Form::Dns));

@@ -89,18 +89,18 @@ mod tests {
     #[test]
     fn finds_bounds_that_no_test_names() {
         let sources = [
-            ("node/api/tests/bounds.rs", "use spine_api::limits::{A_MAX, Other}; // limits::D_MAX"),
+            ("node/registry/tests/bounds.rs", "use spine_registry::limits::{A_MAX, Other}; // limits::D_MAX"),
             ("node/src/a.rs", "fn f() { limits::D_MAX } mod tests { fn t() { limits::B_MAX } }"),
             ("client/tests/elsewhere.rs", "fn t() { limits::D_MAX }"),
             ("node/tests/local.rs", "const D_MAX: usize = 4; fn t() { D_MAX }"),
         ]
         .map(|(path, text)| Source::parse(path, text));
         let script = "# Past C_MAX, and D_MAXIMUM.\nput D_MAX\n".to_owned();
-        let found = unreached(&[Source::parse("node/api/src/limits.rs", LIMITS)], &sources, &[script]);
+        let found = unreached(&[Source::parse("node/registry/src/limits.rs", LIMITS)], &sources, &[script]);
         assert_eq!(
             found,
             [
-                "node/api/src/limits.rs: no test names limits::D_MAX: write one that goes past it and sees what \
+                "node/registry/src/limits.rs: no test names limits::D_MAX: write one that goes past it and sees what \
                  becomes of that"
             ]
         );

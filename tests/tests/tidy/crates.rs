@@ -38,8 +38,7 @@ const OURS: &[(&str, &str)] = &[
         "cli",
         "core file net model registry proto storage grant identity client replica server consul native ui xds mirror kubernetes",
     ),
-    ("api", "core registry consul dns native ui"),
-    ("node", "core api client storage replica server agent cli"),
+    ("node", "core registry client storage replica server agent cli"),
     ("two-services", "client"),
     // The harness sees only what a user sees, so that its models don't depend on the code that they check.
     ("testbed", ""),
@@ -211,7 +210,7 @@ mod tests {
             of(package("spine-core", &[("spine-proto", None), ("tokio", None), ("bytes", None)])).len(),
             2
         );
-        assert_eq!(of(package("spine-api", &[("openraft", None), ("spine-node", None)])).len(), 2);
+        assert_eq!(of(package("spine-consul", &[("openraft", None), ("spine-node", None)])).len(), 2);
         assert_eq!(of(package("spine-new", &[])).len(), 1, "a crate without a row");
         assert_eq!(of(package("spine-core", &[("rand", Some("dev")), ("serde", None)])), [""; 0]);
         assert_eq!(

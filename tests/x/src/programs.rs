@@ -86,13 +86,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program(
         "embedding",
         Test,
-        &[
-            "examples/embedded",
-            "node/src/lib.rs",
-            "node/Cargo.toml",
-            "node/api/",
-            "node/replica/src/embedded",
-        ],
+        &["examples/embedded", "node/src/lib.rs", "node/Cargo.toml", "node/replica/src/embedded"],
     )
     .in_lane(Background)
     .in_share(5)

@@ -3,10 +3,6 @@
 use std::fmt::Debug;
 
 use serde_json::json;
-use spine_api::{
-    limits::BODY_BYTES_MAX,
-    native::{Settings, services},
-};
 use spine_client::{
     Client, Error, TypedObject,
     proto::{
@@ -15,6 +11,8 @@ use spine_client::{
         objects_server::{Objects, ObjectsServer},
     },
 };
+use spine_native::{Settings, services};
+use spine_registry::limits::BODY_BYTES_MAX;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, service::Routes, transport::Server};

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use spine_node::agent::simulated::Watched;
+use spine_agent::simulated::Watched;
 
 use super::Outcome;
 use crate::load::Figures;

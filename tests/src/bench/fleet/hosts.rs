@@ -8,8 +8,9 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use serde_json::json;
+use spine_agent::simulated::SimulatedAgent;
 use spine_core::Status;
-use spine_node::{World, agent::simulated::SimulatedAgent};
+use spine_node::World;
 use tokio::{
     sync::Mutex,
     task::JoinSet,

@@ -83,7 +83,7 @@ mod tests {
             here: after(10_000),
         };
         let said = ServerLog::read(
-            "2026-01-01T00:00:07.500000Z  INFO spine_node::raft::checkpoint_writer: checkpoint written position=9 took_ms=1500\n\
+            "2026-01-01T00:00:07.500000Z  INFO spine_replica::raft::checkpoint_writer: checkpoint written position=9 took_ms=1500\n\
              2026-01-01T00:00:08Z  WARN a: no checkpoint was written\n\
              the rest of a panic\n\
              2026-01-01T00:00:09Z  INFO b: a snapshot has come and is durable index=7 bytes=300\n",

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use spine_api::Role;
+use spine_registry::Role;
 use spine_tests::{disk::Rng, trace::Trace};
 use turmoil::Sim;
 

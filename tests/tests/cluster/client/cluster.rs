@@ -12,8 +12,8 @@ use std::{
 use spine_client::{Client, Guard, Registration, Topic, proto::PutOutcome};
 use spine_core::NodeName;
 use spine_fixtures::wait::{until, until_true};
-use spine_node::{
-    Node, NodeSettings, World,
+use spine_node::{Node, NodeSettings, World};
+use spine_replica::{
     metrics_sink::Uncounted,
     node::{PeerPort, PeerSettings},
     raft::Peer,

@@ -13,7 +13,6 @@ use std::{
 use axum::{extract::Request, middleware::Next};
 use futures::{StreamExt, executor::block_on};
 use serde::Deserialize;
-use spine_api::native;
 use spine_client::{
     Client, Error, KeyRange, Listing, Op,
     follow::{Followed, Problem, Update, Updates},
@@ -81,8 +80,9 @@ async fn interfered<F: Future<Output = ()> + Send + 'static>(
             next.run(request).await
         }
     });
-    let routes =
-        native::services(local("").await, native::Settings::default()).into_axum_router().layer(layer);
+    let routes = spine_native::services(local("").await, spine_native::Settings::default())
+        .into_axum_router()
+        .layer(layer);
     tokio::spawn(
         Server::builder().add_routes(routes.into()).serve_with_incoming(TcpIncoming::from(listener)),
     );

@@ -1,11 +1,11 @@
 //! Typed intentions and splits, with compare-and-set.
 
-use spine_api::{Context, Registry};
 use spine_client::{
     Client,
     proto::{IntentionAction, IntentionSource, ServiceIntentions, ServiceSplit, SplitShare, chain_node},
 };
 use spine_core::{Command, Dialect, RULES_KNOWN};
+use spine_registry::{Context, Registry};
 use spine_tests::local_api::{LocalApi, local};
 
 /// Server that knows all features, and its client.

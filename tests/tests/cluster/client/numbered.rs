@@ -9,12 +9,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use spine_api::{
+use spine_client::{Builder, Client, Error, Guard};
+use spine_core::{Applied, Command, Renewal, Renewed, State, limits::SESSION_IDLE};
+use spine_registry::{
     AdminCommand, AdminOutcome, Context, Error as ApiError, NodeStatus, Registry, access::AccessControl,
     hub::Hub, local::Local,
 };
-use spine_client::{Builder, Client, Error, Guard};
-use spine_core::{Applied, Command, Renewal, Renewed, State, limits::SESSION_IDLE};
 use spine_tests::local_api::{LocalApi, local};
 use tokio::sync::watch;
 

@@ -5,12 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use spine_api::local::Local;
 use spine_client::{
     Client, Registration,
     proto::{NodeDefinition, RegisterRequest, Status},
     resolver::{NoTarget, Report, Resolver, Targets},
 };
+use spine_registry::local::Local;
 use spine_tests::local_api::{LocalApi, local};
 
 const PATIENCE: Duration = Duration::from_secs(30);

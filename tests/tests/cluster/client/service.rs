@@ -2,7 +2,6 @@
 
 use std::{process::Command, sync::Arc, time::Duration};
 
-use spine_api::{Context, Registry, local::Local};
 use spine_client::{
     Client, Error, InstanceUpdate, Proxy, Registration,
     proto::{self, Endpoint},
@@ -10,6 +9,7 @@ use spine_client::{
 };
 use spine_core::{Dialect, RULES_KNOWN, Ttl};
 use spine_fixtures::{cluster::Cluster, wait::until_true};
+use spine_registry::{Context, Registry, local::Local};
 use spine_testbed::{
     process::{Process, keep_from_user},
     relay::Relay,

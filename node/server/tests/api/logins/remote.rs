@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use spine_api::{
+use spine_consul::NOTATION;
+use spine_core::access::Reason;
+use spine_registry::{
     Registry,
     access::{ExternalIdentities, IdentityError},
-    consul::NOTATION,
     limits,
     login::methods_for_any_audience,
 };
-use spine_core::access::Reason;
 
 use super::{Issuer, Registered, claims, with};
 

@@ -1,8 +1,8 @@
 //! The log in the data for a bug report.
 
 use prost::Message;
-use spine_api::native::{Host, Settings, services};
 use spine_core::access::GLOBAL_MANAGEMENT;
+use spine_native::{Host, Settings, services};
 use spine_proto::v1;
 
 use super::*;

@@ -13,17 +13,15 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use spine_api::{
-    Registry,
-    consul::routes,
-    native::{Settings, services},
-};
+use spine_consul::routes;
 use spine_core::{
     Command, GovernanceChange, LeaseGrant, LeaseId, Ttl,
     access::{AccessSettings, Mode, Policy, Token},
 };
 use spine_fixtures::governed::Governed;
+use spine_native::{Settings, services};
 use spine_proto::v1::{self, deregister_request::Target, key_range::Range, topic, txn_op};
+use spine_registry::Registry;
 use tonic::body::Body;
 use tower::ServiceExt;
 use uuid::{Uuid, uuid};

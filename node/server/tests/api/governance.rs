@@ -20,10 +20,6 @@ use std::{sync::Arc, time::Duration};
 use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
-use spine_api::{
-    Context, Error, Read, Registry,
-    access::{AccessControl, RefusalObserver, hash_secret},
-};
 use spine_core::{
     AccessBootstrap, Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Index, RULES_KNOWN,
     Rejection, State, Topic, Ttl, WallTime, WholeState,
@@ -32,6 +28,10 @@ use spine_core::{
     },
 };
 use spine_fixtures::governed::{Governed, client};
+use spine_registry::{
+    Context, Error, Read, Registry,
+    access::{AccessControl, RefusalObserver, hash_secret},
+};
 use tower::ServiceExt;
 
 /// Longest wait for something that should happen at once.
@@ -199,7 +199,7 @@ fn a_changed_policy_counts_at_once_for_any_number_of_tokens() {
     };
     let mut settings = AccessSettings::default();
     settings.mode = Mode::Writes;
-    let count = spine_api::limits::PRINCIPALS_CACHED_MAX + 10;
+    let count = spine_registry::limits::PRINCIPALS_CACHED_MAX + 10;
     let tokens = (0..count).map(|number| {
         let mut token = Token::default();
         token.accessor = number.to_string().into();

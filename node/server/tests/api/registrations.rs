@@ -8,10 +8,6 @@ mod stored;
 use http::StatusCode;
 use proptest::prelude::*;
 use serde_json::Value;
-use spine_api::{
-    Registry,
-    native::{Settings, services},
-};
 use spine_core::{
     Command, GovernanceChange, NodeName,
     access::{Access, AccessSettings, Mode, Resource},
@@ -20,8 +16,9 @@ use spine_fixtures::{
     governed::Governed,
     registrations::{self, SERVICE, SIDECAR, Sample, consul, of_release_0_5, write_back},
 };
+use spine_native::{Settings, services};
 use spine_proto::v1::{self, catalog_client::CatalogClient};
-use spine_registry::local::Local;
+use spine_registry::{Registry, local::Local};
 use tonic::{Request, Status, service::Routes};
 
 use crate::without_credential::send;
@@ -40,7 +37,7 @@ impl Site {
     /// `reader`.
     async fn at_level(level: u32) -> Self {
         let local = std::sync::Arc::new(Local::new(NodeName::parse(NODE).unwrap()));
-        let router = spine_api::consul::router(local.clone(), spine_fixtures::consul::settings());
+        let router = spine_consul::router(local.clone(), spine_fixtures::consul::settings());
         let native = CatalogClient::new(services(local.clone(), Settings::default()));
         let governed = Governed { local, router };
         governed.apply(Command::RulesRaise(level)).await;

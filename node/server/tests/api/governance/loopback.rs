@@ -6,12 +6,12 @@ use axum::{body::Body, extract::ConnectInfo};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
-use spine_api::Registry;
 use spine_core::{
     CheckId, CheckKey, Command, Member, NodeName, RULES_KNOWN,
     access::{Access, Mode, Resource},
 };
 use spine_fixtures::governed::Governed;
+use spine_registry::Registry;
 use tower::ServiceExt;
 
 const ELSEWHERE: &str = "10.0.0.7:4000";

@@ -4,13 +4,12 @@ use std::net::SocketAddr;
 
 use axum::{body::Body, extract::ConnectInfo};
 use http::StatusCode;
-use spine_api::Registry;
 use spine_core::access::Mode;
 use spine_fixtures::{
     governed::Governed,
     worker::{occupy_worker, with_one_worker},
 };
-use spine_registry::{fair::Client, workers::half_of_the_processors};
+use spine_registry::{Registry, fair::Client, workers::half_of_the_processors};
 use tokio::task::{JoinSet, yield_now};
 use tower::ServiceExt;
 

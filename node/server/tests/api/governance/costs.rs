@@ -5,15 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use spine_api::{
-    consul::routes,
-    limits,
-    native::{Settings, services},
-};
+use spine_consul::routes;
 use spine_core::{
     Answer, Query,
     access::{ANONYMOUS, GLOBAL_MANAGEMENT, Need, Reader},
 };
+use spine_native::{Settings, services};
+use spine_registry::limits;
 use tonic::{Code, Status};
 
 use super::*;
@@ -116,7 +114,7 @@ async fn selectors_and_names_of_new_binding_rules_are_limited() {
     (token.accessor, token.secret) = ("root".into(), hash_secret("root"));
     token.links.policies = vec![GLOBAL_MANAGEMENT.into()];
     governed.change(GovernanceChange::SetToken(token)).await;
-    let long = "x".repeat(limits::BIND_NAME_BYTES_MAX + 1);
+    let long = "x".repeat(spine_model::limits::BIND_NAME_BYTES_MAX + 1);
     for (name, selector, reason) in [
         (&*long, "", "BindName is longer than 1024 bytes"),
         ("a", r"value.a matches `(?i)\p{Any}\p{Any}`", "ignores case in classes"),

@@ -1,17 +1,15 @@
 //! Every shape of a request for keys is judged like the plain call: inside of a transaction, with a lease,
 //! and over an open range.
 
-use spine_api::{
-    Registry,
-    native::{Settings, services},
-};
 use spine_core::{
     Command, Guard, LeaseGrant, LeaseId, Put, Repeat, Ttl,
     access::{Access, Mode, NamePattern},
 };
+use spine_native::{Settings, services};
 use spine_proto::v1::{
     self, compare::Operand, key_range::Range, kv_client::KvClient, lease_client::LeaseClient, txn_op::Op,
 };
+use spine_registry::Registry;
 use tonic::{Code, Request, Status, service::Routes};
 
 use super::Governed;

@@ -4,11 +4,8 @@ use std::{convert::Infallible, pin::Pin};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
-use spine_api::{
-    limits,
-    native::{Settings, services},
-    ui,
-};
+use spine_native::{Settings, services};
+use spine_registry::limits;
 
 use super::*;
 
@@ -26,7 +23,7 @@ fn begin(governed: &Governed, path: &str, token: &str, bytes: usize) -> Result<R
         Body::from_stream(stream::iter([Ok::<_, Infallible>(Bytes::from(body))]).chain(stream::pending()));
     let (method, router) = match &path[..3] {
         "/v1" => ("PUT", governed.router.clone()),
-        "/ui" => ("POST", ui::router(governed.local.clone())),
+        "/ui" => ("POST", spine_ui::router(governed.local.clone())),
         _ => ("POST", services(governed.local.clone(), Settings::default()).into_axum_router()),
     };
     let cookie = format!("spine-{}={token}", governed.local.status().cluster_id);
@@ -60,7 +57,10 @@ async fn strangers_share_a_budget_that_no_writer_needs() {
 async fn the_login_form_is_small() {
     let governed = Governed::start(Mode::Open, false).await;
     for path in ["/ui/dc1/login", "/ui/dc1/logout"] {
-        assert_eq!(begin(&governed, path, "", limits::UI_LOGIN_BYTES_MAX).err(), None);
-        assert_eq!(begin(&governed, path, "", limits::UI_LOGIN_BYTES_MAX + 1).err().as_deref(), Some("413"));
+        assert_eq!(begin(&governed, path, "", spine_ui::limits::UI_LOGIN_BYTES_MAX).err(), None);
+        assert_eq!(
+            begin(&governed, path, "", spine_ui::limits::UI_LOGIN_BYTES_MAX + 1).err().as_deref(),
+            Some("413")
+        );
     }
 }

@@ -4,11 +4,6 @@
 
 use http::StatusCode;
 use proptest::prelude::*;
-use spine_api::{
-    Context, Error, Registry,
-    access::{Sender, Write},
-    registry::Credential,
-};
 use spine_core::{
     AccessBootstrap, Command, Dialect, GovernanceChange, GovernanceUpdate, GrantRevocation, Rejection, Ttl,
     WallTime,
@@ -19,6 +14,11 @@ use spine_core::{
 };
 use spine_fixtures::governed::{Governed, client};
 use spine_grant::{Caveats, Contents, NewGrant, Restrictions, SigningKey, issue, narrow};
+use spine_registry::{
+    Context, Error, Registry,
+    access::{Sender, Write},
+    registry::Credential,
+};
 
 /// Time far behind that of the tests, in milliseconds.
 const LATER: WallTime = WallTime(1 << 50);

@@ -15,14 +15,7 @@ use axum::{Router, body::Body};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
-use spine_api::{
-    Context, Error, Registry,
-    access::{ExternalIdentities, IdentityError, hash_secret},
-    consul::{NOTATION, router},
-    local::Local,
-    login::Identities,
-    registry::Credential,
-};
+use spine_consul::{NOTATION, router};
 use spine_core::{
     Command, Dialect, GovernanceChange, GovernanceDone, GovernanceUpdate, Guard, Outcome, Put, Rejection,
     Repeat, Ttl,
@@ -32,6 +25,13 @@ use spine_fixtures::{
     consul::settings,
     governed::Governed,
     issuer::{Issuer, TestLoginHost},
+};
+use spine_registry::{
+    Context, Error, Registry,
+    access::{ExternalIdentities, IdentityError, hash_secret},
+    local::Local,
+    login::Identities,
+    registry::Credential,
 };
 use tower::ServiceExt;
 

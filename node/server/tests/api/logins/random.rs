@@ -4,8 +4,8 @@
 
 use proptest::{collection::vec, prelude::*, sample::Index};
 use serde_json::{Value, json};
-use spine_api::{Registry, access::ExternalIdentities};
 use spine_core::access::{Principal, Reason};
+use spine_registry::{Registry, access::ExternalIdentities};
 
 use super::{Registered, claims};
 

@@ -5,15 +5,13 @@ use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use serde_json::json;
-use spine_api::{
-    Read,
-    native::{Settings, services},
-};
 use spine_core::{
     GovernanceChange, Index, NewestEvents,
     access::{Access, AccessSettings, Mode, Resource},
 };
+use spine_native::{Settings, services};
 use spine_proto::v1::{self, health_client::HealthClient};
+use spine_registry::Read;
 use tower::ServiceExt;
 
 use super::{Governed, client};

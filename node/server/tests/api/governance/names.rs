@@ -7,11 +7,11 @@ use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::json;
-use spine_api::Registry;
 use spine_core::{
     GetKey, Query,
     access::{Access, Mode, NamePattern},
 };
+use spine_registry::Registry;
 use tower::ServiceExt;
 
 use super::Governed;

@@ -8,18 +8,13 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
-use spine_api::{
-    Error,
-    access::hash_secret,
-    consul::{self, Host, Machine, Metric, Process},
-    limits::SNAPSHOTS_SENT_MAX,
-    native,
-};
+use spine_consul::{Host, Machine, Metric, Process};
 use spine_core::{
     Command, GovernanceChange, Guard, Put, Repeat, Ttl, WallTime,
     access::{Access, Mode, Resource, Token},
 };
 use spine_proto::v1::{self, admin_client::AdminClient};
+use spine_registry::{Error, access::hash_secret, limits::SNAPSHOTS_SENT_MAX};
 use tokio::time::{Instant, timeout};
 use tower::ServiceExt;
 
@@ -87,7 +82,7 @@ async fn the_log_needs_a_right_and_ends_with_it() {
         governed.change(GovernanceChange::SetToken(token)).await;
         let mut settings = spine_fixtures::consul::settings();
         settings.host = Arc::new(Logging(Duration::from_millis(pause)));
-        let router = consul::router(governed.local.clone(), settings);
+        let router = spine_consul::router(governed.local.clone(), settings);
         let anonymous = router.clone().oneshot(get("/v1/agent/monitor")).await.unwrap();
         assert_eq!(anonymous.status(), StatusCode::FORBIDDEN);
         let mut log = router.oneshot(get("/v1/agent/monitor?token=short")).await.unwrap().into_body();
@@ -130,7 +125,8 @@ async fn a_snapshot_is_authorized_before_it_takes_a_permit_and_while_it_is_sent(
         };
         governed.apply(Command::Put(put)).await;
     }
-    let mut admin = AdminClient::new(native::services(governed.local.clone(), native::Settings::default()));
+    let mut admin =
+        AdminClient::new(spine_native::services(governed.local.clone(), spine_native::Settings::default()));
     let mut save = async |token: &str| {
         let mut request = tonic::Request::new(v1::SaveSnapshotRequest::default());
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());

@@ -8,7 +8,7 @@ use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use serde_json::{Map, Value, json};
-use spine_api::{Context, Read, Registry, consul::router as consul_router, limits, local::Local};
+use spine_consul::router as consul_router;
 use spine_core::{
     Command, Dialect, GovernanceChange, MatchingIntentions, NodeName, ResolvePreparedQuery,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet},
@@ -19,6 +19,7 @@ use spine_fixtures::{
     governed::Governed,
     worker::{occupy_worker, with_one_worker},
 };
+use spine_registry::{Context, Read, Registry, limits, local::Local};
 use tower::ServiceExt;
 
 async fn send(server: &Governed, method: &str, path: &str, body: &Value) -> (StatusCode, String) {
@@ -209,8 +210,8 @@ async fn too_much_work_is_refused_under_rules_that_would_apply_it() {
 async fn an_entry_has_a_greatest_number_of_regular_expressions() {
     let server = Governed::start(Mode::Open, false).await;
     set(&server, json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})).await;
-    for limit in [limits::SUBSET_REGEXES_MAX, limits::ROUTE_REGEXES_MAX] {
-        let entry = if limit == limits::SUBSET_REGEXES_MAX { resolver } else { router };
+    for limit in [spine_model::limits::SUBSET_REGEXES_MAX, spine_model::limits::ROUTE_REGEXES_MAX] {
+        let entry = if limit == spine_model::limits::SUBSET_REGEXES_MAX { resolver } else { router };
         set(&server, entry(limit, "a")).await;
         let (status, text) = send(&server, "PUT", "/v1/config", &entry(limit + 1, "a")).await;
         assert_eq!(status, StatusCode::BAD_REQUEST);

@@ -4,12 +4,12 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::hmac;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use spine_api::{
+use spine_fixtures::issuer::jwt;
+use spine_registry::{
     Registry,
     access::{ExternalIdentities, IdentityError},
     limits,
 };
-use spine_fixtures::issuer::jwt;
 
 use super::{Issuer, Registered, claims, with};
 

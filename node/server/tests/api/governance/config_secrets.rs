@@ -3,8 +3,8 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
-use spine_api::native::{Settings, services};
 use spine_core::{Change, EventsFrom, NewestEvents};
+use spine_native::{Settings, services};
 use spine_proto::v1::{self, mesh_client::MeshClient};
 
 use super::*;
@@ -132,7 +132,7 @@ async fn events_name_secrets_and_credentials_only_to_those_who_may_list_them() {
         }
     }
     let page = Request::get("/ui/dc1/events").body(Body::empty()).unwrap();
-    let page = spine_api::ui::router(governed.local.clone()).oneshot(page).await.unwrap();
+    let page = spine_ui::router(governed.local.clone()).oneshot(page).await.unwrap();
     let page = String::from_utf8(page.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap();
     assert!(page.contains("app/web/a") && !page.contains("payroll") && !page.contains("auditor"), "{page}");
 }
