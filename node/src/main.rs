@@ -14,10 +14,7 @@ use clap::{
 use indicatif::ProgressDrawTarget;
 use spine_cli::{
     ClientCommand, Streams,
-    aliases::{
-        self,
-        internal::{mistyped, server_line},
-    },
+    aliases::{self, mistyped, server_line},
     help,
 };
 use spine_server::{Exit, probe};
@@ -65,7 +62,7 @@ fn main() -> ExitCode {
         Ok(typed) => typed,
         Err(error) => return fail(Exit::Error, &error).into(),
     };
-    spine_storage::internal::hide_caught_panics();
+    spine_storage::hide_caught_panics();
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(help::without_shared_options(help::arrange(Program::command())));
     let local_config = std::env::var_os("CONSUL_LOCAL_CONFIG");

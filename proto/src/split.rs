@@ -15,7 +15,6 @@ pub const ENDS_WITH_VERSIONS: &str = "spine-ends-with-versions";
 const WEIGHT_MAX: f64 = 65_535.0;
 
 /// Kind of a service's caller.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// Sidecar, gateway, or gRPC client with xDS.
@@ -25,7 +24,6 @@ pub enum Caller {
 }
 
 /// Best state of an instance among the versions that have a share.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SharedVersions {
     /// One is healthy.
@@ -37,7 +35,6 @@ pub enum SharedVersions {
 }
 
 /// Facts that decide who gets the calls of a split.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct SplitState {
     /// State of the versions that have a share.
@@ -47,7 +44,6 @@ pub struct SplitState {
 }
 
 /// Healthy instances that get the calls of a split.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Receivers {
     /// Those of the versions with a share.
@@ -61,7 +57,6 @@ pub enum Receivers {
 }
 
 /// Decides who gets the calls of a split.
-#[doc(hidden)]
 pub fn receivers(caller: Caller, SplitState { shared, has_successor }: SplitState) -> Receivers {
     match (shared, caller) {
         (SharedVersions::Healthy, _) => Receivers::Shares,
@@ -73,7 +68,6 @@ pub fn receivers(caller: Caller, SplitState { shared, has_successor }: SplitStat
 }
 
 /// True if the metadata of a split has [`ENDS_WITH_VERSIONS`].
-#[doc(hidden)]
 pub fn ends_with_versions(meta: &BTreeMap<String, String>) -> bool {
     meta.get(ENDS_WITH_VERSIONS).is_some_and(|value| value == "true")
 }
@@ -132,7 +126,6 @@ impl VersionShares {
     }
 
     /// The same beside other registered instances. `other_labels` are their versions and tags.
-    #[doc(hidden)]
     pub fn apply_beside<'a, T: AsRef<str>>(
         &self,
         instances: Vec<(v1::ResolvedTarget, &[T])>,

@@ -4,10 +4,7 @@
 use axum::{Json, body::Body, response::IntoResponse};
 use http::{Method, Response, StatusCode, request::Parts};
 use serde_json::json;
-use spine_consul::{
-    host::path,
-    internal::{AtAgent, Classified, classify},
-};
+use spine_consul::{AtAgent, Classified, classify, host::path};
 use spine_server::{
     config::Secret,
     definitions::{DefinitionError, Definitions},

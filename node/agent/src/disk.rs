@@ -9,7 +9,7 @@ use std::{
 
 use serde::de::DeserializeOwned;
 use spine_file::limits::SAVED_FILE_BYTES_MAX;
-use spine_identity::internal::PrivateDraft;
+use spine_identity::PrivateDraft;
 
 /// Creates the directory, and keeps other agents out of it until the result is dropped.
 #[expect(clippy::disallowed_methods, reason = "agents aren't simulated")]

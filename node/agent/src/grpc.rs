@@ -61,7 +61,7 @@ use super::{
 use crate::limits::{AGENT_GRPC_CONNECTIONS_MAX, AGENT_GRPC_READ_BYTES_MAX, AGENT_UNSENT_BYTES_MAX};
 
 /// Metadata of every response: the node of this host. By it a client knows that it speaks to an agent.
-const HOST: HeaderName = HeaderName::from_static(spine_native::internal::HOST);
+const HOST: HeaderName = HeaderName::from_static(spine_native::HOST);
 /// Metadata of every response if the agent reaches the servers by TLS. A client without TLS must not try them itself.
 const SERVERS_TLS: HeaderName = HeaderName::from_static("spine-servers-tls");
 /// Metadata of a server's response: the address of the leader.
@@ -176,7 +176,7 @@ impl Connection {
     }
 
     async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
-        let class = spine_native::internal::classify(request.uri().path());
+        let class = spine_native::classify(request.uri().path());
         if let Err(refusal) = self.permit.admit(&Client::Local, class.priority).result {
             return refusal.grpc_response();
         }

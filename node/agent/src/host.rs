@@ -5,11 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use parking_lot::Mutex;
-use spine_consul::{
-    AGENT_TOKEN, HOST, Listeners,
-    internal::{Classified, classify},
-    offer::Put,
-};
+use spine_consul::{AGENT_TOKEN, Classified, HOST, Listeners, classify, offer::Put};
 use spine_core::{NodeDefinition, NodeName, WallTime};
 use spine_replica::world::clock::Clock;
 use spine_server::{

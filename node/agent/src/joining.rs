@@ -3,9 +3,7 @@
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
-use spine_identity::{
-    Enrolled, Error, Fingerprint, IdentityDirectory, Invitation, internal::renew_or_enroll,
-};
+use spine_identity::{Enrolled, Error, Fingerprint, IdentityDirectory, Invitation, renew_or_enroll};
 use spine_replica::tls::PemFile;
 use tokio::time::sleep;
 

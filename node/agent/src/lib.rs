@@ -61,7 +61,6 @@ mod reports;
 mod room;
 mod script;
 mod servers;
-#[doc(hidden)]
 pub mod simulated;
 mod statements;
 mod store;

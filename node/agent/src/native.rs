@@ -28,7 +28,7 @@ use spine_consul::{
     offer::{HostWrite, ServiceOffer},
 };
 use spine_core::{CheckUpdate, Deregister, Dialect, InstanceId, InstanceUpdate, NodeName, Target};
-use spine_native::internal::{decode, encode};
+use spine_native::registration::{decode, encode};
 use spine_proto::v1::{
     self, catalog_client::CatalogClient, set_maintenance_request::Target as MaintenanceTarget,
 };
@@ -283,7 +283,7 @@ impl Call {
             return Ok(None);
         }
         let is_named = !request.node.is_empty();
-        let Deregister { target, .. } = spine_native::internal::deregister(request, self.host.name.clone())?;
+        let Deregister { target, .. } = spine_native::deregister(request, self.host.name.clone())?;
         let (row, write) = match target {
             Target::Instance(id) => (Row::Service(id.clone()), HostWrite::RemoveService(id)),
             Target::Check(id) => (Row::Check(id.clone()), HostWrite::RemoveCheck(id)),
@@ -312,7 +312,7 @@ impl Call {
             return Ok(None);
         }
         let CheckUpdate { check, status, output, .. } =
-            spine_native::internal::check_update(request, self.host.name.clone())?;
+            spine_native::check_update(request, self.host.name.clone())?;
         let is_offered = self.host.store.get().offers.owns(&Row::Check(self.host.reported_check(&check)));
         let has_check = |catalog: &Catalog| {
             self.host.store.get().offers.check(&self.host.reported_check(&check), catalog).is_some()

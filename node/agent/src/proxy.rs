@@ -21,10 +21,9 @@ use http::{
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use spine_consul::{
-    AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE,
+    AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE, classify,
     host::{ERROR_CODE, RIGHTS},
     instances::listed_service,
-    internal::classify,
     offer::{self, HostWrite},
 };
 use spine_core::ServiceName;

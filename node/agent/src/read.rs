@@ -8,11 +8,11 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use spine_consul::{
+    AtAgent, Classified, ResponseSize, classify,
     host::LOCKED,
-    internal::{AtAgent, Classified, ResponseSize, classify},
     limits::{WAIT_DEFAULT, WAIT_MAX},
 };
-use spine_registry::internal::link::DOWN_AFTER;
+use spine_registry::link::DOWN_AFTER;
 
 use super::{
     host::ANSWER_TIME,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
-use spine_identity::{Error, IdentityDirectory, Invitation, internal::renew_or_enroll};
+use spine_identity::{Error, IdentityDirectory, Invitation, renew_or_enroll};
 use spine_replica::world::clock::Clock;
 use tokio::{
     sync::Notify,

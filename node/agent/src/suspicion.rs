@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use spine_consul::internal::ResponseSize;
+use spine_consul::ResponseSize;
 use tokio::time::Instant;
 
 use super::{

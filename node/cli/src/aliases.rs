@@ -5,26 +5,8 @@ mod servers;
 
 use std::{collections::BTreeSet, ffi::OsString};
 
+pub use self::servers::{ServerLine, server_line};
 use crate::administration;
-
-/// Items that only Spine's own crates use. They may change with any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use super::servers::{ServerLine, server_line};
-
-    /// Returns the command that an unknown word of a command line is one typing error away from. Clap finds
-    /// none for short words, such as `gte`.
-    pub fn mistyped<'a>(
-        program: &'a clap::Command,
-        line: &[std::ffi::OsString],
-        unknown: &str,
-    ) -> Option<&'a str> {
-        let before = line.iter().skip(1).take_while(|word| *word != unknown);
-        let parent = before.fold(program, |parent, word| parent.find_subcommand(word).unwrap_or(parent));
-        let mut names = parent.get_subcommands().filter(|it| !it.is_hide_set()).map(clap::Command::get_name);
-        names.find(|name| spine_model::names::distance(name, unknown) == 1)
-    }
-}
 
 /// Commands of `consul` and `etcdctl`, with the equivalent command of Spine.
 const COMMANDS: &[(&[&str], &[&str])] = &[
@@ -184,6 +166,15 @@ fn renamed(command: &[OsString]) -> (Vec<OsString>, Vec<OsString>) {
     }
     let (first, rest) = command.split_at(command.len().min(1));
     (first.to_vec(), rest.to_vec())
+}
+
+/// Returns the command that an unknown word of a command line is one typing error away from. Clap finds
+/// none for short words, such as `gte`.
+pub fn mistyped<'a>(program: &'a clap::Command, line: &[OsString], unknown: &str) -> Option<&'a str> {
+    let before = line.iter().skip(1).take_while(|word| *word != unknown);
+    let parent = before.fold(program, |parent, word| parent.find_subcommand(word).unwrap_or(parent));
+    let mut names = parent.get_subcommands().filter(|it| !it.is_hide_set()).map(clap::Command::get_name);
+    names.find(|name| spine_model::names::distance(name, unknown) == 1)
 }
 
 #[cfg(test)]

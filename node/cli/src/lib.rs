@@ -38,7 +38,6 @@ mod items;
 mod known_servers;
 mod kv;
 mod lease;
-#[doc(hidden)]
 pub mod limits;
 mod link;
 mod lock;
@@ -83,7 +82,6 @@ use indicatif::ProgressDrawTarget;
 use spine_server::config::{Malformed, Span};
 
 pub use self::{connect::answer_envoy, connection::Connection, exit::Exit, lock::answer_watchdog};
-#[doc(hidden)]
 pub use self::{
     dev_marker::DevMarker,
     exit::{ADVICE, DIFFERS},

@@ -529,7 +529,6 @@ impl Status {
     }
 
     /// True if DNS and prepared queries list an instance with this status.
-    #[doc(hidden)]
     pub const fn is_served(self, only_passing: bool) -> bool {
         match self {
             Self::Passing => true,

@@ -405,7 +405,6 @@ impl Endpoint {
     }
 
     /// True if it has one address, of IPv4.
-    #[doc(hidden)]
     pub fn has_only_ipv4(&self) -> bool {
         self.address().parse().is_ok_and(|address: core::net::IpAddr| address.to_canonical().is_ipv4())
             && !self.instance.service.tagged_addresses.contains_key("lan_ipv6")

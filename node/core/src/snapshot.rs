@@ -233,7 +233,6 @@ impl Proof {
     ///
     /// # Errors
     /// A row can't be decoded, or `take` refuses it.
-    #[doc(hidden)]
     pub fn push_rows(
         &mut self,
         chunk: &[u8],
@@ -243,7 +242,6 @@ impl Proof {
     }
 
     /// Header that matches the rows so far, for tests that change rows. `None` if no state has these rows.
-    #[doc(hidden)]
     pub fn computed_header(&self) -> Option<Header> {
         self.computed.header()
     }

@@ -38,7 +38,6 @@ mod register;
 mod removal;
 mod renew;
 mod report;
-#[doc(hidden)]
 pub mod restore_plan;
 mod rows;
 mod secret;
@@ -222,7 +221,6 @@ impl State {
 
     /// Copy with the settings and the governance tables alone. It decides on rights like this state, and keeps no
     /// other rows in memory.
-    #[doc(hidden)]
     pub fn without_rows(&self) -> Self {
         Self {
             index: self.index,

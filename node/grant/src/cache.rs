@@ -79,7 +79,6 @@ impl GrantCache {
     ///
     /// # Errors
     /// As there.
-    #[doc(hidden)]
     pub fn verify_hashed(
         &self,
         token: &str,

@@ -140,7 +140,6 @@ impl ClusterAuthority {
     ///
     /// # Errors
     /// As for [`next`](Self::next).
-    #[doc(hidden)]
     pub fn restored(&self, file: &RecoveryFile, now: WallTime, terms: RestoreTerms) -> Result<Self, Error> {
         let mut next = Self { previous_root: None, ..self.next()? };
         let time = now.max(WallTime(self.restored_at().0 + 1));
@@ -161,7 +160,6 @@ impl ClusterAuthority {
     ///
     /// # Errors
     /// The certificate can't be made.
-    #[doc(hidden)]
     pub fn with_founding(self, secret: Option<&FoundingSecret>) -> Result<Self, Error> {
         let Some(first) = secret.map(FoundingSecret::authority).transpose()? else {
             return Ok(Self { founding_chain: Vec::new(), ..self });
@@ -171,20 +169,17 @@ impl ClusterAuthority {
     }
 
     /// Time of the restore from which the cluster comes. 0 if there was none.
-    #[doc(hidden)]
     pub fn restored_at(&self) -> WallTime {
         WallTime(self.restore.as_ref().map_or(0, |restore| restore.time_ms))
     }
 
     /// Statements of the recovery file about that restore.
-    #[doc(hidden)]
     pub fn vouchers(&self) -> Vec<Vec<u8>> {
         let texts = self.restore.iter().flat_map(|restore| &restore.vouchers);
         texts.filter_map(|text| hex::decode(text).ok()).collect()
     }
 
     /// Whether this CA or an earlier one of its cluster has a fingerprint. `None` if the chain is too short to tell.
-    #[doc(hidden)]
     pub fn descends_from(&self, fingerprint: Fingerprint) -> Option<bool> {
         let mut keys = self.chain.iter().chain(&self.founding_chain).filter_map(|ca| public_key_of(ca));
         if keys.any(|key| sha256(&key) == fingerprint.0) {
@@ -286,7 +281,6 @@ impl ClusterAuthority {
 
     /// Reads the certificate of a host that has joined after the backup from which the cluster was restored.
     /// `None` unless the restore admits such hosts, and `chain` leads to the backup's CA.
-    #[doc(hidden)]
     pub fn read_later_host(&self, certificate: &[u8], chain: &[&[u8]]) -> Option<HostCertificate> {
         let root = public_key_of(self.restore.as_ref()?.hosts_root.as_ref()?)?;
         let certificate = CertificateDer::from(certificate);

@@ -93,7 +93,6 @@ impl IdentityDirectory {
     ///
     /// # Errors
     /// Its file can't be used, or is damaged.
-    #[doc(hidden)]
     pub fn wrapping_key(&self) -> Result<WrappingKey, Error> {
         let parse =
             |text: &str| Some(WrappingKey::from_seed(hex::decode(trimmed(text)).ok()?.try_into().ok()?));
@@ -101,7 +100,6 @@ impl IdentityDirectory {
     }
 
     /// Time since a host or an operator has last renewed. `None` if that isn't known.
-    #[doc(hidden)]
     pub fn age(&self) -> Option<Duration> {
         self.cluster_file().metadata().ok()?.modified().ok()?.elapsed().ok()
     }

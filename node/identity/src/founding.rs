@@ -49,7 +49,6 @@ impl FoundingSecret {
     }
 
     /// Creates a secret without a root authority and a recovery key, for a cluster that has both already.
-    #[doc(hidden)]
     pub fn plain() -> Self {
         Self { seed: random(), root: None, recovery: None }
     }
@@ -63,7 +62,6 @@ impl FoundingSecret {
     }
 
     /// Public recovery key of the cluster that is founded with this secret.
-    #[doc(hidden)]
     pub fn recovery_key(&self) -> Option<RecoveryKey> {
         self.recovery.clone()
     }

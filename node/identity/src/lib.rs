@@ -27,32 +27,24 @@ mod wrapping;
 pub mod x509;
 
 pub use self::{
-    authority::{ClusterAuthority, HostCertificate, renewal_time},
+    authority::{ClusterAuthority, HostCertificate, RestoreTerms, renewal_time},
+    development::{Authority, IssuedCertificate},
     directory::IdentityDirectory,
-    enrollment::{Enrolled, describe, enroll, enroll_server, grpc_addresses, renew},
+    enrollment::{
+        Enrolled, describe, describe_unverified, enroll, enroll_server, grpc_addresses, renew,
+        renew_or_enroll,
+    },
     founding::FoundingSecret,
     invitation::{Fingerprint, Invitation, InvitationSecret, Role},
     key::{IdentityKey, key_hash, verify_proof},
-    private_file::{update_private, write_private},
+    link::LinkIdentity,
+    private_file::{PrivateDraft, update_private, write_private},
+    recovery::{RecoveryFile, RecoveryKey},
+    wrapping::{WrappingKey, wrap},
 };
 
 /// Beginning of the common name of each cluster's CA.
-#[doc(hidden)]
 pub const CA_NAME: &str = "Spine cluster CA";
-
-/// Items that only Spine's own crates use. They may change with any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        authority::RestoreTerms,
-        development::{Authority, IssuedCertificate},
-        enrollment::{describe_unverified, renew_or_enroll},
-        link::LinkIdentity,
-        private_file::PrivateDraft,
-        recovery::{RecoveryFile, RecoveryKey},
-        wrapping::{WrappingKey, wrap},
-    };
-}
 
 /// Error of a step towards an identity.
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,7 @@ use spine_core::{
     identity::IdentityRole,
     link::{LinkRejection, ServicePattern, exported},
 };
-use spine_native::internal::feed::encode_stored;
+use spine_native::feed::encode_stored;
 use spine_proto::v1::{self, follow_response::Kind};
 use spine_registry::{
     Context, Error, Read, Registry,

@@ -1,7 +1,7 @@
 //! Stored form of a link's identity: encrypted like a secret, so that it follows rotations and restores.
 
 use spine_core::{EncryptedValue, link::Link};
-use spine_identity::internal::LinkIdentity;
+use spine_identity::LinkIdentity;
 use spine_registry::{Context, Error, Registry, secrets};
 
 pub(crate) async fn encrypt(

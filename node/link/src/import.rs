@@ -14,7 +14,7 @@ mod wan;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use spine_core::{Dialect, Index, link::LinkChange};
-use spine_registry::{Context, Registry, Role, internal::link::DOWN_AFTER};
+use spine_registry::{Context, Registry, Role, link::DOWN_AFTER};
 use tokio::{
     sync::{Notify, watch},
     task::JoinSet,

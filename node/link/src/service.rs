@@ -12,12 +12,10 @@ use spine_core::{
     identity::IdentityChange,
     link::{AllLinks, LinkChange, LinkView, NewLink},
 };
-use spine_identity::{Fingerprint, Invitation, Role, internal::LinkIdentity};
+use spine_identity::{Fingerprint, Invitation, LinkIdentity, Role};
 use spine_native::context_of;
 use spine_proto::v1::{self, links_server::LinksServer};
-use spine_registry::{
-    Context, Error, NodeStatus, Read, Registry, internal::link::LinkHealth, seal::key_in_use,
-};
+use spine_registry::{Context, Error, NodeStatus, Read, Registry, link::LinkHealth, seal::key_in_use};
 use tonic::{Request, Response, Status};
 
 use crate::{export::Export, identity, propose};

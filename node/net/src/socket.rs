@@ -38,7 +38,6 @@ pub trait Listener: Send + Sync + Debug {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)>;
 
     /// Accepts the next connection, and also returns its socket's number, if it has one.
-    #[doc(hidden)]
     async fn accept_socket(&self) -> io::Result<Accepted> {
         let (stream, peer) = self.accept().await?;
         Ok(Accepted { stream, peer, descriptor: None })

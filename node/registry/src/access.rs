@@ -227,7 +227,6 @@ impl AccessControl {
     }
 
     /// Number of times that a secret was hashed and looked up. Tests bound it for each kind of request.
-    #[doc(hidden)]
     pub fn credential_lookups(&self) -> u64 {
         self.holders.lookups.load(Ordering::Relaxed)
     }
@@ -435,7 +434,6 @@ impl AccessControl {
     }
 
     /// Decides the same for a principal.
-    #[doc(hidden)]
     pub fn explain_for(
         &self,
         governance: &Governance,

@@ -36,13 +36,11 @@ impl Caller {
 
 impl Context {
     /// Identity with which the request was sent.
-    #[doc(hidden)]
     pub fn caller(&self) -> Caller {
         Caller::decode(self.credential.as_ref(), self.dialect)
     }
 
     /// Sets the identity with which the request was sent. A secret loses its leading line breaks.
-    #[doc(hidden)]
     pub fn set_caller(&mut self, caller: Caller) {
         self.credential = match caller {
             Caller::Anonymous => None,
@@ -58,14 +56,12 @@ impl Context {
 // Public only because they were in release 0.4.0. Use `Caller`.
 impl Credential {
     /// Encodes a verified user.
-    #[doc(hidden)]
     pub fn of_login(login: &UserLogin) -> Self {
         let verified_at = login.verified_at.map_or_default(|at| at.to_string());
         Self(format!("\n{verified_at}\n{}", login.user).into())
     }
 
     /// Decodes the verified user of a request through `dialect`.
-    #[doc(hidden)]
     pub fn login(&self, dialect: Dialect) -> Option<UserLogin> {
         let text = self.0.strip_prefix('\n').filter(|_| dialect == Dialect::Etcd)?;
         let (verified_at, user) = text.split_once('\n')?;

@@ -24,7 +24,6 @@ const OUTCOME: &str = "spine-outcome";
 const OLDEST_INDEX: &str = "spine-oldest-index";
 const RETRY_AFTER: &str = "spine-retry-after-ms";
 /// Metadata of `not_ready` from a starting server: `true` if it waits for the other voters, else `false`.
-#[doc(hidden)]
 pub const LACKS_QUORUM: &str = "spine-lacks-quorum";
 
 /// Outcome of a call that wrote nothing and never will.
@@ -58,13 +57,11 @@ impl From<Error> for Status {
 }
 
 /// Number of an error's gRPC status, and its row. With these and its text, an agent gives the status that a server would.
-#[doc(hidden)]
 pub fn describe(error: &Error) -> (i32, RejectionRow) {
     (code(error).into(), row(error))
 }
 
 /// Rebuilds the status of a call that wrote nothing, from what [`describe`] has given at a server. `None` if the texts aren't a row's.
-#[doc(hidden)]
 pub fn rebuild(status: i32, text: String, code: &str, remedy: &str, retry: bool) -> Option<Status> {
     let mut status = Status::new(status.into(), text);
     let metadata = status.metadata_mut();

@@ -25,7 +25,6 @@ use parking_lot::{Mutex, RwLock};
 use spine_core::{Change, Event, GovernanceRowId, Index, Revision, ServiceName, State, Topic};
 use tokio::sync::Notify;
 
-#[doc(hidden)]
 pub use self::links::LinkConfirmations;
 use self::range_index::RangeIndex;
 pub use self::{pause::Pause, subscription::Subscription};
@@ -130,7 +129,6 @@ impl Hub {
     }
 
     /// Creates the hub of a server with this memory.
-    #[doc(hidden)]
     pub fn with_memory(state: State, memory: Budget) -> Self {
         Self::with_limits(state, limits::WAITERS_MAX, memory)
     }
@@ -156,32 +154,27 @@ impl Hub {
     }
 
     /// Memory of this server, of which the newest state takes its part.
-    #[doc(hidden)]
     pub fn memory(&self) -> &Budget {
         &self.memory
     }
 
     /// Times up to which the copies of links are known to be complete.
-    #[doc(hidden)]
     pub fn link_confirmations(&self) -> &LinkConfirmations {
         &self.link_confirmations
     }
 
     /// Recent work of this server's clients.
-    #[doc(hidden)]
     pub fn workload(&self) -> &Workload {
         &self.workload
     }
 
     /// Threads of this server for large requests and long responses.
     #[cfg(feature = "dialects")]
-    #[doc(hidden)]
     pub fn workers(&self) -> &crate::workers::Workers {
         &self.workers
     }
 
     /// Place of this server for the file of a restore.
-    #[doc(hidden)]
     pub fn spools(&self) -> &Spools {
         &self.spools
     }

@@ -26,7 +26,7 @@
 //! | `fair.rs`, `fair/` | names of clients, the queue in which they take turns, turns at threads, and the busiest clients. Invariant: a client that is alone gets all turns |
 //! | `feed.rs`, `feed/`, `pace.rs` | the feed: one task keeps the followed lists and their recent changes, and each stream has positions in them (decision 0024); the interval of beats. Invariants: lists and rights are of one state; a beat names a leader only while everything sent covers a recent read index |
 //! | `hub.rs`, `hub/` | the published state and everybody who waits for a change |
-//! | `internal/` | what Consul's API and the native one both do: threads for filters, maintenance, transactions and the locks that guard them, executing prepared queries, user events, uploaded snapshots |
+//! | `filter.rs`, `maintenance.rs`, `transaction.rs`, `execution.rs`, `user_events.rs`, `snapshot_upload.rs` | what Consul's API and the native one both do: threads for filters, maintenance, transactions and the locks that guard them, executing prepared queries, user events, uploaded snapshots |
 //! | `queue.rs` | locks and elections, for the native API and etcd's |
 //! | `local.rs` | `Registry` in memory |
 //! | `objects.rs`, `objects/` | reads and writes of policies, roles, tokens, auth methods, binding rules and prepared queries, for Consul's API and the native one. `tables.rs` sets a row with its index as the guard. Invariant: a secret is shown only to who has sent it, or has just created its token |
@@ -34,92 +34,84 @@
 
 pub mod access;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod bearer;
-#[doc(hidden)]
 pub mod caller;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod client_address;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod compiling;
-#[doc(hidden)]
 pub mod cut_off;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod draw;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod effects;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod excess;
-#[doc(hidden)]
+#[cfg(feature = "dialects")]
+pub mod execution;
 pub mod fair;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod feed;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
-pub use spine_model::config_entry::gateway;
+pub mod filter;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod grpc_status;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod history;
 pub mod hub;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
-pub mod internal;
-#[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod jwt;
 pub mod limits;
+#[cfg(feature = "dialects")]
+pub mod link;
 pub mod local;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod login;
-#[doc(hidden)]
+#[cfg(feature = "dialects")]
+pub mod maintenance;
 pub mod memory;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod mesh;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod objects;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod overview;
-#[doc(hidden)]
 pub mod pace;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod queue;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod reach;
 pub mod read;
+#[cfg(feature = "dialects")]
+pub mod registration;
 pub mod registry;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod restore;
+#[cfg(feature = "dialects")]
+pub mod route;
 pub mod seal;
 pub mod secrets;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod shares;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
+pub mod shell;
+#[cfg(feature = "dialects")]
 pub mod snapshot_file;
-#[doc(hidden)]
+#[cfg(feature = "dialects")]
+pub mod snapshot_upload;
 pub mod spool;
+#[cfg(feature = "dialects")]
+pub mod transaction;
 pub mod upgrade;
+#[cfg(feature = "dialects")]
+pub mod user_events;
 pub mod view;
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod workers;
+
+#[cfg(feature = "dialects")]
+pub use spine_model::config_entry::gateway;
+pub use spine_model::duration;
 
 pub use self::{
     read::{Blocking, Read},
@@ -129,6 +121,3 @@ pub use self::{
 
 /// Name of the request header that every HTTP probe sends. Servers and agents recognize probes by it.
 pub const PROBE_HEADER: &str = "x-spine-probe";
-
-#[doc(hidden)]
-pub use spine_model::duration;

@@ -52,27 +52,23 @@ pub trait Registry: Send + Sync + 'static {
     fn hub(&self) -> &Hub;
 
     /// Memory of this server, from which a request takes what it holds.
-    #[doc(hidden)]
     fn memory(&self) -> &Budget {
         self.hub().memory()
     }
 
     /// Recent work of this server's clients.
-    #[doc(hidden)]
     fn workload(&self) -> &Workload {
         self.hub().workload()
     }
 
     /// Threads of this server for large requests and long responses.
     #[cfg(feature = "dialects")]
-    #[doc(hidden)]
     fn workers(&self) -> &crate::workers::Workers {
         self.hub().workers()
     }
 
     /// Registrations that were repeated at this server as heartbeats, and would never expire.
     #[cfg(feature = "dialects")]
-    #[doc(hidden)]
     fn repeats(&self) -> &crate::overview::Repeats {
         self.hub().repeats()
     }
@@ -116,7 +112,6 @@ pub trait Registry: Send + Sync + 'static {
     }
 
     /// Brings the hub's confirmations of links up to the leader's. A failure leaves them as they are.
-    #[doc(hidden)]
     async fn refresh_link_confirmations(&self) {}
 
     /// Executes an administrative command.

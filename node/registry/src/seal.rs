@@ -102,7 +102,6 @@ impl SecretKey {
     }
 
     /// The key itself, to wrap it for a server or for the recovery file.
-    #[doc(hidden)]
     pub fn expose(&self) -> &[u8] {
         &self.key
     }
@@ -224,13 +223,11 @@ impl SealKeys {
     }
 
     /// All keys, the newest first.
-    #[doc(hidden)]
     pub fn all(&self) -> &[SecretKey] {
         &self.keys
     }
 
     /// Creates a random key, which isn't one of these.
-    #[doc(hidden)]
     pub fn generate(&self) -> SecretKey {
         SecretKey::random(&*self.bits)
     }

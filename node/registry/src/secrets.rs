@@ -184,7 +184,6 @@ pub async fn delete(
 ///
 /// # Errors
 /// As for [`write()`].
-#[doc(hidden)]
 pub async fn encrypt(
     registry: &dyn Registry,
     cx: &Context,
@@ -199,7 +198,6 @@ pub async fn encrypt(
 ///
 /// # Errors
 /// [`Error::NoSealKey`].
-#[doc(hidden)]
 pub fn decrypt(
     keys: &SealKeys,
     state: &State,
@@ -371,7 +369,6 @@ async fn resealing(registry: &dyn Registry, own: &Context, by: &SecretKey) -> Re
 ///
 /// # Errors
 /// `keys` don't open one of them.
-#[doc(hidden)]
 pub fn reseal_state(state: &State, keys: &SealKeys, by: &SecretKey) -> Result<Vec<Command>, UnsealError> {
     let sealed = SealedKeys.ask(state).value;
     let mut commands = resealing_commands(keys, &sealed, None, by)?;
@@ -381,7 +378,6 @@ pub fn reseal_state(state: &State, keys: &SealKeys, by: &SecretKey) -> Result<Ve
 }
 
 /// True if the sealing key with this id seals everything in a state.
-#[doc(hidden)]
 pub fn is_sealed_by(state: &State, key: &KeyId) -> bool {
     let (sealed, ca) = (SealedKeys.ask(state).value, sealed_ca(ClusterCaStatus.ask(state).value));
     each(&sealed, ca.as_ref()).all(|(_, sealed)| seal::sealing_key(sealed).as_ref() == Some(key))

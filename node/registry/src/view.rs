@@ -18,7 +18,6 @@ use crate::{
     registry::{Context, Error},
 };
 #[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub use spine_model::config_entry::secrets::check_nothing_hidden;
 
 /// State at one index, as the sender of a request may read it.
@@ -74,7 +73,6 @@ impl View {
     }
 
     /// Client under which the sender's work counts.
-    #[doc(hidden)]
     pub fn client(&self) -> crate::fair::Client {
         crate::fair::Client::of_sender(&self.access, &self.state, (&self.cx).into())
     }
@@ -122,7 +120,6 @@ impl View {
     }
 
     /// Checks the sender's credential for a query, for answers that several senders share.
-    #[doc(hidden)]
     pub fn reader<Q: Query>(&self, query: &Q) -> Result<CheckedReader<'_>, Error> {
         let rights = self.access.reading(&self.state, &self.cx, query);
         if let Some(rights) = &rights {
@@ -151,19 +148,16 @@ impl View {
     }
 
     /// True if public discovery meets a need of the sender.
-    #[doc(hidden)]
     pub fn is_public(&self, need: &Need) -> bool {
         self.access.is_public(&self.state, (&self.cx).into(), need)
     }
 
     /// True if the cluster has public discovery, and the sender may write at least one service.
-    #[doc(hidden)]
     pub fn is_service_writer(&self) -> bool {
         self.access.is_service_writer(&self.state, (&self.cx).into())
     }
 
     /// Settings of access control that hold for the clients of this server.
-    #[doc(hidden)]
     pub fn access_settings(&self) -> AccessSettings {
         self.access.settings(&self.state)
     }
@@ -180,39 +174,33 @@ impl View {
     }
 
     /// Decides whether the sender's credential would allow an access if everything needed a right.
-    #[doc(hidden)]
     pub fn explain(&self, need: &Need) -> Decision {
         self.access.explain(&self.state, (&self.cx).into(), need)
     }
 
     /// True if the sender may read data that needs a right in the mode `writes`, too. No refusal is counted
     /// or logged.
-    #[doc(hidden)]
     pub fn allows_protected(&self, need: &Need) -> bool {
         !self.access_settings().is_enforced() || self.explain(need).allowed
     }
 
     /// True if a query with this need wouldn't be refused in the present mode. No refusal is logged. A dry run
     /// counts as enforced: it would report the query as a refusal, although the enforced mode never asks it.
-    #[doc(hidden)]
     pub fn would_allow(&self, need: &Need) -> bool {
         self.has_right(need) || self.is_public(need)
     }
 
     /// The same without public discovery.
-    #[doc(hidden)]
     pub fn has_right(&self, need: &Need) -> bool {
         !self.access_settings().mode.requires(need) || self.explain(need).allowed
     }
 
     /// Name of the sender for people. `None` without a valid credential.
-    #[doc(hidden)]
     pub fn sender_name(&self) -> Option<String> {
         self.access.name_of(&self.state, (&self.cx).into())
     }
 
     /// Time at which the sender's credential expires. `None` if it doesn't, or if nothing needs one.
-    #[doc(hidden)]
     pub fn credential_expiry(&self) -> Option<WallTime> {
         let is_enforced = self.access_settings().is_enforced();
         is_enforced.then(|| self.access.author(&self.state, (&self.cx).into()).expires)?
@@ -237,7 +225,6 @@ impl View {
     }
 
     /// Pace of the host agents in a cluster with so many servers. It needs no right.
-    #[doc(hidden)]
     pub fn pace(&self, servers: usize) -> crate::pace::Pace {
         crate::pace::Pace::new(self.state.catalog().node_count(), servers)
     }
@@ -267,7 +254,6 @@ impl View {
     }
 
     /// Index of the last change of the rights of another request's sender. `None` if its credential isn't valid.
-    #[doc(hidden)]
     pub fn rights_changed_of(&self, cx: &Context) -> Option<Index> {
         self.access.rights_changed(&self.state, cx.into())
     }
@@ -294,20 +280,17 @@ impl View {
     }
 
     /// Counts this view's state as held, for a response that is made from it while the client reads.
-    #[doc(hidden)]
     pub fn hold(&self, memory: &Budget) -> HeldState {
         memory.hold(&self.state)
     }
 
     /// Context of the request.
-    #[doc(hidden)]
     pub fn context(&self) -> &Context {
         &self.cx
     }
 }
 
 /// Sender of a query whose credential is valid, or isn't needed.
-#[doc(hidden)]
 pub struct CheckedReader<'a> {
     view: &'a View,
     rights: Option<ReadRights<'a>>,

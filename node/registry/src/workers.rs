@@ -9,7 +9,7 @@ use crate::{
     Error,
     compiling::{WorkQueue, run_in_turn},
     fair::{Client, Turns, Workload},
-    internal::filter::FilterThreads,
+    filter::FilterThreads,
     limits::{self, REQUEST_DEADLINE},
 };
 

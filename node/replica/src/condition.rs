@@ -185,7 +185,6 @@ impl PeerStatus {
     }
 
     /// Records the time for which the renewal of a host has waited at this server.
-    #[doc(hidden)]
     pub fn record_wait(&self, host: NodeName, waited: Duration) {
         if waited >= LATE {
             self.late_requests.lock().record(host, self.clock.monotonic());
@@ -200,7 +199,6 @@ impl PeerStatus {
 
     /// Time since this server was last too busy to hear the hosts in time. `None` if it never was, and in a small
     /// cluster, whose few renewals pass any flood.
-    #[doc(hidden)]
     pub fn host_overload_ago(&self, state: &State) -> Option<Duration> {
         self.overloaded_ago().filter(|_| has_many_hosts(state))
     }

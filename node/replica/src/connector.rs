@@ -47,7 +47,6 @@ pub async fn exchange<F: Future>(
 ///
 /// # Errors
 /// The files are unusable now.
-#[doc(hidden)]
 pub fn identity_in(certificate: PemFile, key: PemFile) -> Result<Arc<dyn ResolvesClientCert>, TlsError> {
     let last = Mutex::new(identity(&certificate, &key)?);
     Ok(Arc::new(IdentityFiles { certificate, key, last }))

@@ -50,13 +50,8 @@ pub mod tls;
 pub mod trace;
 pub mod world;
 
-/// Parts that serve Spine's own crates, and may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::embedded::{MainRuntime, as_part_of_node, occupancy::predecessors_ended};
-}
-
 pub use self::{
+    embedded::{MainRuntime, as_part_of_node, occupancy::predecessors_ended},
     malformed::Malformed,
     node::{Node, NodeSettings},
     tasks::Task,

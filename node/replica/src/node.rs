@@ -136,7 +136,6 @@ pub struct NodeSettings {
 }
 
 /// Memory of a node, and the limits that depend on it.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct NodeMemory {
     /// Memory of the node.
@@ -368,7 +367,6 @@ impl Node {
     }
 
     /// Starts a node like [`start_waiting`](Self::start_waiting), with memory that its server shares.
-    #[doc(hidden)]
     // Boxed, like `stop`, so that this crate holds the machine code: an async function is compiled where it
     // is awaited, which is once for each program and test.
     pub fn start_with_memory(
@@ -573,7 +571,6 @@ impl Node {
 
     /// Begins to answer the questions that other servers pass on, from this server's native API. Returns the service
     /// that passes those of clients on.
-    #[doc(hidden)]
     pub fn relay(&self, own_api: tonic::service::Routes) -> RelayService {
         Relay::begin(self.registry(), own_api, self.shared.links.clone(), &self.relay_for_peers)
     }
@@ -614,7 +611,6 @@ impl Node {
     }
 
     /// Raft, for the figures that etcd's API reports.
-    #[doc(hidden)]
     pub fn consensus(&self) -> Arc<Consensus> {
         self.consensus.clone()
     }

@@ -170,7 +170,6 @@ impl Trust {
     }
 
     /// Trusts the CAs in another file as well.
-    #[doc(hidden)]
     pub fn and(mut self, authorities: &PemFile) -> Result<Self, TlsError> {
         Arc::make_mut(&mut self.roots).roots.extend(authorities.authorities()?.roots.iter().cloned());
         Ok(self)
@@ -234,7 +233,6 @@ impl PemFile {
     }
 
     /// CAs in the file for an outgoing connection, whose server may show one of these certificates itself.
-    #[doc(hidden)]
     pub fn trusted(&self) -> Result<Authorities, TlsError> {
         self.authorities()?;
         Ok(Authorities::none().with(self.certificates()?))

@@ -127,7 +127,6 @@ pub fn restore(
 
 /// Upper limit of `--skip-numbers`. Even after several restores, indexes and revisions must stay within the
 /// numbers that JSON parsers represent exactly.
-#[doc(hidden)]
 pub const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
 
 /// State with which a cluster begins that is restored at this time, and a warning if its numbers may have been
@@ -136,7 +135,6 @@ pub const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
 /// A backup doesn't know how far its cluster has got, nor of other restores. So index and revision go on at a
 /// number that the clock gives, and that grows faster than those of any cluster. A later restore then begins beyond
 /// all earlier ones, whichever backup it takes.
-#[doc(hidden)]
 pub fn resume(saved: &State, now: WallTime, further: u64) -> (State, Option<&'static str>) {
     /// The beginning of 2026.
     const EPOCH_MS: u64 = 1_767_225_600_000;

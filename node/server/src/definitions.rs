@@ -16,7 +16,6 @@
 
 mod block;
 mod content;
-#[doc(hidden)]
 pub mod encoding;
 mod memory;
 mod merge;

@@ -40,5 +40,5 @@ pub use self::exit::Exit;
 /// Certificate authority for development: signs the certificates of servers and of clients.
 pub mod tls_authority {
     #[doc(inline)]
-    pub use spine_identity::internal::{Authority, IssuedCertificate};
+    pub use spine_identity::{Authority, IssuedCertificate};
 }

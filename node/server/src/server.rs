@@ -11,7 +11,6 @@
 //!
 //! `stop.rs` has the steps of [`Server::stop`].
 
-#[doc(hidden)]
 pub mod authority;
 mod bind;
 mod bootstrap_reset;
@@ -29,7 +28,6 @@ mod host;
 mod host_contact;
 mod identity;
 mod in_process;
-#[doc(hidden)]
 pub mod large_head;
 mod listen;
 mod login;
@@ -40,7 +38,6 @@ mod node_meta;
 mod ops;
 mod paced;
 mod port;
-#[doc(hidden)]
 pub mod priority;
 mod refusals;
 mod router;
@@ -67,14 +64,12 @@ use spine_registry::memory::Budget;
 use spine_registry::{Context, Registry};
 pub use spine_replica::tls::TlsError;
 use spine_replica::{
-    Node, Task, World,
-    internal::MainRuntime,
+    MainRuntime, Node, Task, World,
     probe::{Guard, NetProber, Probes},
     startup::{StartError, WaitStatus, data_directory::RESTORING},
 };
 use tokio::sync::{mpsc, watch};
 
-#[doc(hidden)]
 pub use self::clients::gate;
 pub use self::socket::SocketError;
 use self::{

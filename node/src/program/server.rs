@@ -118,7 +118,7 @@ async fn run(
         Ok(signals) => signals,
         Err(error) => return Some(fail(Exit::Error, &error)),
     };
-    spine_replica::internal::predecessors_ended().await;
+    spine_replica::predecessors_ended().await;
     let starting = Starting::alone_in_process();
     let mut start = starting.clone().start(config.clone(), World::real().on_callers_runtime());
     let reporting_wait = Task::spawn(systemd::waiting(starting.wait_status()));

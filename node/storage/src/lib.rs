@@ -32,8 +32,4 @@ pub mod segment;
 pub mod sled;
 pub mod sled_log;
 
-/// Items that only Spine's own crates use. They may change with any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::sled::db::hide_caught_panics;
-}
+pub use self::sled::db::hide_caught_panics;

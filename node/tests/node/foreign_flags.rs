@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 
 use clap::{Args, Command};
-use spine_cli::aliases::internal::{ServerLine, server_line};
+use spine_cli::aliases::{ServerLine, server_line};
 
 fn converted(line: &str, local_config: Option<&str>) -> Result<ServerLine, String> {
     let servers =

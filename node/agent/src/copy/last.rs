@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use spine_core::{Endpoint, ServiceName, WallTime};
-use spine_native::internal::feed::{decode_stored, encode_stored};
+use spine_native::feed::{decode_stored, encode_stored};
 use spine_registry::view::remove_secrets;
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use spine_core::{Endpoint, InstanceId, InstanceKey, NodeName, WallTime};
 use spine_dns::copied::has_only_ipv4;
-use spine_native::internal::feed::decode_stored;
+use spine_native::feed::decode_stored;
 use spine_proto::v1;
 
 /// Memory of a decoded row is estimated as this, plus three times its encoding.

@@ -15,7 +15,7 @@ use spine_core::{
     NodeDefinition, NodeName, PartialRegistration, Register, Registration, Rejection, Service,
     ServiceDetails, Status,
 };
-use spine_native::internal::decode::DecodedRegistration;
+use spine_native::registration::decode::DecodedRegistration;
 use spine_registry::Error;
 
 use super::{Cause, status};

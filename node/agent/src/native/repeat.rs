@@ -1,7 +1,7 @@
 //! Repeated registrations that need no server, and so no fresh rows either.
 
 use spine_consul::offer::HostWrite;
-use spine_native::internal::{decode::DecodedRegistration, encode};
+use spine_native::registration::{decode::DecodedRegistration, encode};
 use spine_proto::v1;
 
 use super::{Call, registration::Plan};

@@ -2,7 +2,7 @@
 //! sidecar from its instance, and the agent keeps the port and the settings that came of it.
 
 use spine_core::InstanceId;
-use spine_native::internal::{decode, encode};
+use spine_native::registration::{decode, encode};
 use spine_proto::v1::{self, mesh_client::MeshClient};
 use spine_registry::Error;
 use tonic::{Code, Response, Status};

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use spine_identity::internal::PrivateDraft;
+use spine_identity::PrivateDraft;
 use spine_registry::limits::BODY_BYTES_MAX;
 use spine_server::definitions::encoding;
 

@@ -10,7 +10,7 @@ use spine_client::{
     proto::{self as v1, deregister_request},
 };
 use spine_core::CheckId;
-use spine_registry::internal::maintenance;
+use spine_registry::maintenance;
 
 use crate::{
     Connection, Format, Printing, Streams,

@@ -13,7 +13,7 @@ use spine_model::{
     names::is_same,
     syntax::{Node, Object},
 };
-use spine_native::internal::encode;
+use spine_native::registration::encode;
 use spine_server::unquoted::response_without_values;
 
 use super::{

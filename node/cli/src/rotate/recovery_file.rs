@@ -6,10 +6,7 @@ use clap::Args;
 use spine_client::{Client, proto as v1};
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_grant::SigningKey;
-use spine_identity::{
-    internal::{RecoveryFile, RecoveryKey},
-    write_private,
-};
+use spine_identity::{RecoveryFile, RecoveryKey, write_private};
 use spine_replica::world::clock::{Clock, OsClock};
 
 use super::founding_invitation;

@@ -19,7 +19,7 @@ use spine_client::{Client, TlsFiles};
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_net::{Authorities, ClientTls, OsNet};
 use spine_server::config::{HostPort, defaults};
-use spine_ui::internal::{CREDENTIAL_HEADER, PREFIX_HEADER};
+use spine_ui::proxied::{CREDENTIAL_HEADER, PREFIX_HEADER};
 use tokio::time::timeout;
 use url::Url;
 

@@ -108,7 +108,6 @@ tagged_fields! {
 impl AccessSettings {
     /// Reason why no dry run begins while a mode is enforced. A request session may store it, so another text
     /// needs a new feature level.
-    #[doc(hidden)]
     pub const DRY_RUN_REFUSAL: &str = "a dry run enforces no mode, so every client could write and read secrets; \
         switch the mode without a dry run, or first turn access control off with `spine governance mode open`";
 

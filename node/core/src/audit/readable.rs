@@ -210,7 +210,6 @@ impl ReadableItem {
 
 impl CredentialId {
     /// The id as a readable record has it, such as `token:ACCESSOR`.
-    #[doc(hidden)]
     pub fn readable(&self) -> String {
         credential(self)
     }

@@ -86,7 +86,6 @@ impl Service {
     }
 
     /// True if the instance has a tag that DNS asks for, whose names ignore the case.
-    #[doc(hidden)]
     pub fn has_dns_tag(&self, tag: &str) -> bool {
         self.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
     }

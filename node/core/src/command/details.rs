@@ -74,7 +74,6 @@ tagged_fields! {
 
 impl NodeDetails {
     /// All fields. Unlike a pattern in another crate, this stops compiling when a field is added.
-    #[doc(hidden)]
     pub fn fields(&self) -> (&Locality,) {
         let Self { locality } = self;
         (locality,)
@@ -83,7 +82,6 @@ impl NodeDetails {
 
 impl ServiceDetails {
     /// All fields. Unlike a pattern in another crate, this stops compiling when a field is added.
-    #[doc(hidden)]
     pub fn fields(&self) -> (&[ServicePort], &Locality, Option<&Proxy>, bool) {
         let Self { ports, locality, proxy, is_mesh_native, is_from_server_file: _ } = self;
         (ports, locality, proxy.as_deref(), *is_mesh_native)

@@ -73,7 +73,6 @@ pub struct KvRow {
 
 impl KvRow {
     /// True if the key is locked, or ends with a lease, as the keys of native locks and of etcd's do.
-    #[doc(hidden)]
     pub fn is_held(&self) -> bool {
         self.lock.is_some() || self.lease.is_some()
     }

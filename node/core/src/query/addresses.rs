@@ -11,7 +11,6 @@ use crate::{
 };
 
 /// Nodes with an address, and then the instances that have it as their own.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct AddressHolders {
     /// The address.
@@ -21,7 +20,6 @@ pub struct AddressHolders {
 }
 
 /// Node or instance with an address.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddressHolder {
     /// The node, or that of the instance.
@@ -58,7 +56,6 @@ impl Query for AddressHolders {
 
 /// True if it is certain that all instances of a service have only IPv4 addresses. Resolvers ask for IPv6
 /// with each lookup, and the empty answer mustn't cost a look at every instance.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct HasOnlyIpv4(pub ServiceName);
 

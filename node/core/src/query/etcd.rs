@@ -59,7 +59,6 @@ impl Query for NestedTxn {
 }
 
 /// Greatest number of rows that a transaction without writes may return, found without reading them.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct RowsOfTxn<'a>(pub &'a NestedTxn);
 

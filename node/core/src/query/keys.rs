@@ -213,7 +213,6 @@ impl Query for KeyNames {
 
 /// Like [`KeyNames`], with the rows, which are read while they are sent. A reader also sees the folders that lead
 /// to a key which it may read, as in Consul.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct KeysAndFolders(pub KeyNames);
 

@@ -16,7 +16,6 @@ use crate::{
 };
 
 /// Instances and sidecars that a maintenance has taken out of the traffic.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct InMaintenance;
 

@@ -103,7 +103,6 @@ impl Query for ResolvePreparedQuery {
 }
 
 /// Name of the template that answers to an id or a name, if its regular expression isn't compiled yet.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct UncompiledTemplate(pub Arc<str>);
 
@@ -256,7 +255,6 @@ impl Query for ExecutePreparedQuery {
 
 /// Page of the execution of a prepared query, which costs what it contains. The instances of the nearest node
 /// come before the first position.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct ExecutionPage {
     /// The execution.

@@ -27,7 +27,6 @@ const CHANGES_OF_KEY: usize = 3;
 const OWN_FOLDER: &[u8] = b"spine/";
 
 /// Latest changes of keys whose time is known, the newest first.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct RecentKeys {
     /// Service whose name must be a segment of the key, as in `config/api/size`, `api.json` or `config/api,prod/`.
@@ -39,7 +38,6 @@ pub struct RecentKeys {
 }
 
 /// Change of a key.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEdit {
     /// The key.
@@ -53,7 +51,6 @@ pub struct KeyEdit {
 }
 
 /// Kind of a [`KeyEdit`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyEditKind {
     /// The key is new.

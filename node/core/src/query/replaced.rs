@@ -9,7 +9,6 @@ use crate::{
 };
 
 /// Rows that a registration replaces.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct ReplacedBy<'a>(pub &'a Registration);
 

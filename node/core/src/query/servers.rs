@@ -51,7 +51,6 @@ impl Query for RegisteredThrough {
 
 /// Instances of one service that are on a server's node, or that [`RegisteredThrough`] lists for it. Like
 /// that, it is not for blocking queries.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct ServiceThrough {
     /// Query for all instances of the service.
@@ -88,7 +87,6 @@ impl Query for ServiceThrough {
 
 /// Node of a check whose instance was registered through a server. `None` if it is missing or ambiguous, or
 /// if it is the check of a node: that never moves to another server.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct NodeOfInstanceCheck(pub CheckKey);
 

@@ -15,7 +15,6 @@ use crate::{
 
 /// Page of the instances of a service, in the order that a seed determines. The pages of one seed and one
 /// state have together what [`ServiceHealth`] has.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct ShuffledInstances {
     /// The service.
@@ -29,7 +28,6 @@ pub struct ShuffledInstances {
 }
 
 /// Instances at some positions of an order.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ShuffledPage {
     /// The instances, without those that were left out.

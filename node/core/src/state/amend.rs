@@ -16,7 +16,6 @@ use crate::{
 };
 
 /// Stored rows that a registration replaces.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReplacedRows {
     /// Its instance.

@@ -30,7 +30,6 @@ impl State {
     ///
     /// # Errors
     /// The command is invalid, needs a higher feature level, or would end access control unawares.
-    #[doc(hidden)]
     pub fn check_proposal(&self, command: &Command) -> Result<(), Rejection> {
         command.check_sent()?;
         self.admits(command)?;

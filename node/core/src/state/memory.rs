@@ -121,7 +121,6 @@ impl Instance {
 
 impl Endpoint {
     /// Memory of a row in the copy of a link, which shares nothing with others.
-    #[doc(hidden)]
     pub fn copy_memory(&self) -> u64 {
         let lists = self.node.lists_memory() + self.instance.lists_memory();
         lists + RowWeight::CATALOG.of(2 + self.checks.len(), codec::encoded_len(self))
@@ -156,7 +155,6 @@ impl State {
     }
 
     /// Estimates the part of that memory which nodes, instances and checks take.
-    #[doc(hidden)]
     pub fn catalog_memory(&self) -> u64 {
         let of_table = |(table, rows, bytes)| match table {
             TableNumber::Nodes | TableNumber::Instances => RowWeight::CATALOG.of(rows, bytes),

@@ -17,7 +17,6 @@ const HELD_VALUE_BYTES: usize = 4 << 10;
 
 impl Command {
     /// True if it only adds or changes hosts, instances and checks. Keys must not take their room.
-    #[doc(hidden)]
     pub fn is_registration(&self) -> bool {
         match self {
             Self::Register(_)

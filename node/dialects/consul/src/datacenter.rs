@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName};
 use spine_core::Ttl;
 use spine_registry::{
     Context, Read, View,
-    internal::link::{DOWN_AFTER, await_confirmation},
+    link::{DOWN_AFTER, await_confirmation},
 };
 use tokio::time::timeout;
 

@@ -8,9 +8,9 @@ use serde::Serialize;
 use spine_core::{Answer, Interest, NewestUserEvents, StoredRow, stored::UserEvent};
 use spine_model::Ignored;
 use spine_registry::{
-    internal::user_events,
     read::Read,
     registry::{Consistency, Error},
+    user_events,
     view::View,
 };
 use tokio::time::Instant;

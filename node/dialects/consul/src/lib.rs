@@ -26,25 +26,13 @@ mod error;
 mod event;
 mod forbidden;
 mod health;
-#[doc(hidden)]
 pub mod host;
 mod host_dns;
-#[doc(hidden)]
 pub mod instances;
-/// Items that the server and the agent share with this crate. They may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::routes::{
-        Classified,
-        class::{AtAgent, ResponseSize, RouteClass},
-        classify,
-    };
-}
 mod kv;
 pub mod limits;
 mod list;
 mod metrics;
-#[doc(hidden)]
 pub mod offer;
 mod operator;
 mod params;
@@ -90,7 +78,11 @@ pub use self::{
     host_dns::HostQuestion,
     metrics::{Metric, MetricValue},
     reply::WholeBody,
-    routes::routes,
+    routes::{
+        Classified,
+        class::{AtAgent, ResponseSize, RouteClass},
+        classify, routes,
+    },
     session::lifetime::is_short_session,
 };
 use self::{cache::Cache, shared::SharedResponses};
@@ -156,7 +148,6 @@ pub trait Host: Send + Sync {
     }
 
     /// Settings with which [`answer_dns`](Self::answer_dns) answers for services.
-    #[doc(hidden)]
     fn dns_profile(&self) -> Option<host::DnsProfile> {
         None
     }

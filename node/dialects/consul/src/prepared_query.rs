@@ -10,11 +10,7 @@ use spine_model::{
     Ignored, Reader,
     objects::{Object, PreparedQuery, QueryDns, Stored},
 };
-use spine_registry::{
-    internal::{execution, link::LinkHealth},
-    objects::prepared_query,
-    registry::Consistency,
-};
+use spine_registry::{execution, link::LinkHealth, objects::prepared_query, registry::Consistency};
 use uuid::Uuid;
 
 use super::{

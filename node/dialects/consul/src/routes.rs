@@ -554,7 +554,7 @@ mod tests {
 
     #[test]
     fn no_method_but_get_is_kept_and_no_get_writes() {
-        use spine_registry::internal::route::Effect;
+        use spine_registry::route::Effect;
 
         for (route, method) in all_routes().flat_map(|route| route.methods.iter().map(move |it| (route, it)))
         {

@@ -11,10 +11,10 @@ use futures::{SinkExt, channel::mpsc};
 use http::StatusCode;
 use spine_core::{Answer, Feature, Index, StateSnapshot, WholeState};
 use spine_registry::{
-    internal::snapshot_upload::{self, UploadError},
     read::Read,
     registry::Consistency,
     snapshot_file::{ArchiveMeta, ArchiveWriter, Head, Writer},
+    snapshot_upload::{self, UploadError},
     view::View,
 };
 use tokio::{

@@ -20,7 +20,7 @@ use spine_model::{
     Ignored, Reader,
     syntax::{self, Object},
 };
-use spine_registry::{internal::transaction, read::Read, registry::Consistency};
+use spine_registry::{read::Read, registry::Consistency, transaction};
 
 use self::{
     catalog::{CheckOpBody, NodeBody, RequestedRow, ServiceOpBody, TxnSession},

@@ -19,7 +19,6 @@
 mod alias;
 mod allowance;
 mod choice;
-#[doc(hidden)]
 pub mod copied;
 mod encode;
 pub mod limits;
@@ -128,13 +127,11 @@ impl Dns {
     }
 
     /// Settings with the credential in use.
-    #[doc(hidden)]
     pub fn settings(&self) -> Settings {
         Settings { credential: self.credential.read().clone(), ..self.settings.clone() }
     }
 
     /// Settings with which it reads the registry now.
-    #[doc(hidden)]
     pub fn access(&self) -> spine_registry::feed::DnsAccess {
         let credential = self.credential.read().clone();
         spine_registry::feed::DnsAccess { credential, only_passing: self.settings.only_passing }

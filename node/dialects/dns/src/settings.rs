@@ -80,7 +80,6 @@ pub struct ServiceTtls(BTreeMap<String, Duration>);
 
 impl ServiceTtls {
     /// Names with their times.
-    #[doc(hidden)]
     pub fn entries(&self) -> Vec<(String, Duration)> {
         self.0.clone().into_iter().collect()
     }

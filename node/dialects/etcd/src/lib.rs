@@ -50,7 +50,7 @@ use std::{
 
 use axum::{extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
-use spine_registry::{Registry, internal::route::Priority};
+use spine_registry::{Registry, route::Priority};
 use tonic::Status;
 
 pub use self::{
@@ -105,7 +105,6 @@ impl tower::Service<Request> for EtcdService {
 }
 
 /// Priority of a call to this path, in gRPC or in the gateway. `None` if it is no method's.
-#[doc(hidden)]
 pub fn priority(path: &str) -> Option<Priority> {
     Some(MethodId::of_grpc(path).or_else(|| gateway::method_of(path))?.method().priority)
 }

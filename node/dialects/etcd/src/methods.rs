@@ -12,7 +12,7 @@ use http::HeaderMap;
 use spine_core::access::{Access, Need, Resource};
 use spine_registry::{
     access::{BodyMeter, Demand},
-    internal::route::Priority,
+    route::Priority,
 };
 use tonic::Code;
 

@@ -1,6 +1,6 @@
 //! Table of the native API's calls, with the class of each.
 
-use spine_registry::internal::route::{Effect, Priority};
+use spine_registry::route::{Effect, Priority};
 
 /// Properties of a call that ports and agents need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

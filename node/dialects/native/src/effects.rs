@@ -13,8 +13,8 @@ use spine_registry::{
     Context, Error, Read, View,
     access::{Demand, precheck},
     compiling, effects,
-    internal::maintenance::Maintenance,
     limits::PREVIEWED_CHANGES_MAX,
+    maintenance::Maintenance,
     objects::{GovernanceKind, ObjectKind},
     workers::Effort,
 };

@@ -2,7 +2,7 @@
 
 use spine_core::{NewestUserEvents, StoredRow, stored::UserEvent};
 use spine_proto::v1::{self, events_server::Events};
-use spine_registry::{internal::user_events, workers};
+use spine_registry::{user_events, workers};
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency};

@@ -5,7 +5,7 @@
 
 mod requests;
 mod responses;
-pub(crate) mod stored;
+mod stored;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -29,6 +29,7 @@ use spine_registry::{
 use tokio::time::{Instant, timeout_at};
 use tonic::{Status, transport::server::TcpConnectInfo};
 
+pub use self::stored::{decode_stored, encode_stored};
 use self::{
     requests::{FollowRequest, Requests},
     responses::FollowResponse,

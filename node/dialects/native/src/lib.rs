@@ -17,7 +17,7 @@ mod decode;
 mod effects;
 mod encode;
 mod events;
-mod feed;
+pub mod feed;
 mod filter;
 mod governance;
 mod health;
@@ -37,7 +37,7 @@ mod overview;
 mod page;
 mod queries;
 mod readiness;
-mod registration;
+pub mod registration;
 mod restore;
 mod scan;
 mod secrets;
@@ -49,29 +49,6 @@ mod unbuffered;
 mod unread;
 mod warning;
 mod watch;
-
-/// Items that the agent and the command line share with this crate. They may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        calls::{CallClass, classify},
-        decode::{check_update, deregister},
-        registration::{decode, encode},
-        service::NativeService,
-    };
-
-    /// The feed on the connections of agents, and their side of it.
-    pub mod feed {
-        pub use crate::feed::{
-            FOLLOW, router,
-            stored::{decode_stored, encode_stored},
-        };
-    }
-
-    /// Metadata key with the node of a host. Its agent adds it to every response, and to the calls in which
-    /// `_agent` may stand for that node.
-    pub const HOST: &str = "spine-host";
-}
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
@@ -97,8 +74,17 @@ use spine_registry::{
 use tokio::time::Instant;
 use tonic::{Request, Status, metadata::MetadataMap, service::Routes};
 
-use self::service::{NativeService, Requests, Services};
-pub use self::status::{client_limit, not_ready, tls_required};
+use self::service::{Requests, Services};
+pub use self::{
+    calls::{CallClass, classify},
+    decode::{check_update, deregister},
+    service::NativeService,
+    status::{client_limit, not_ready, tls_required},
+};
+
+/// Metadata key with the node of a host. Its agent adds it to every response, and to the calls in which `_agent` may
+/// stand for that node.
+pub const HOST: &str = "spine-host";
 
 /// Functions of the server process that the native API needs: those that concern the process and its machine,
 /// not the registry.
@@ -134,7 +120,6 @@ pub trait Host: Debug + Send + Sync + 'static {
     }
 
     /// Settings with which the server's DNS reads the registry. It must not block. `None` if it has no DNS.
-    #[doc(hidden)]
     fn dns_access(&self) -> Option<spine_registry::feed::DnsAccess> {
         None
     }

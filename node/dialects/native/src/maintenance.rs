@@ -2,7 +2,7 @@
 
 use spine_core::{FindInstance, InstanceId, InstanceKey, NodeServices, Rejection, Scope};
 use spine_proto::v1::{self, maintenance_server, set_maintenance_request::Target};
-use spine_registry::{Context, Error, Read, internal::maintenance::Maintenance, workers};
+use spine_registry::{Context, Error, Read, maintenance::Maintenance, workers};
 use tonic::{Request, Response, Status};
 
 use super::{Api, decode};

@@ -2,13 +2,10 @@
 
 use spine_core::{ExecutePreparedQuery, Execution, NodeName, PreparedQuery, Query, ResolvePreparedQuery};
 use spine_proto::v1::{self, queries_server::Queries};
-use spine_registry::{
-    Context, Error, Read,
-    internal::{execution, link::LinkHealth},
-};
+use spine_registry::{Context, Error, Read, execution, link::LinkHealth};
 use tonic::{Request, Response, Status};
 
-use super::{Api, consistency, encode, internal::HOST, page, registration::encode::pairs};
+use super::{Api, HOST, consistency, encode, page, registration::encode::pairs};
 
 #[tonic::async_trait]
 impl Queries for Api {

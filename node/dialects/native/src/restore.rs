@@ -5,7 +5,7 @@ use spine_core::Rejection;
 use spine_proto::v1::{self, restore_server::Restore};
 use spine_registry::{
     Error,
-    internal::snapshot_upload::{self, UploadError},
+    snapshot_upload::{self, UploadError},
 };
 use tonic::{Request, Response, Status, Streaming};
 

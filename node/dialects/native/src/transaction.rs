@@ -15,8 +15,8 @@ use spine_proto::v1::{
 };
 use spine_registry::{
     Error, Read,
-    internal::transaction::{self, HeldLock},
     queue::Queue,
+    transaction::{self, HeldLock},
     view::View,
     workers::{self, Effort},
 };

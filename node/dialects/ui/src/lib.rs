@@ -26,14 +26,13 @@ mod condition;
 mod diff;
 mod frame;
 mod graph;
-#[doc(hidden)]
-pub mod internal;
 pub mod limits;
 mod live;
 mod oidc;
 mod page;
 mod pages;
 mod path;
+pub mod proxied;
 mod repair;
 mod visit;
 
@@ -66,20 +65,17 @@ pub trait Host: Send + Sync {
     fn disk_space(&self) -> Option<(u64, u64)>;
 
     /// State of this server's certificates and backups. It must not block. `None` if it is unknown.
-    #[doc(hidden)]
     fn upkeep(&self) -> Option<overview::Upkeep> {
         None
     }
 
     /// False for a single server that listens for no peers. Its member has a peer address all the same.
-    #[doc(hidden)]
     fn has_peer_port(&self) -> bool {
         true
     }
 
     /// True if the filter of a subset matches one of the endpoints. `None` if it can't be evaluated. The
     /// language of filters belongs to Consul's dialect. It may block.
-    #[doc(hidden)]
     fn matches_any(&self, _filter: &str, _datacenter: &str, _endpoints: &[&Endpoint]) -> Option<bool> {
         None
     }
@@ -169,9 +165,9 @@ fn asset(headers: &HeaderMap, media_type: &'static str, text: &'static str) -> R
 }
 
 async fn harden(request: Request, next: Next) -> Response {
-    let prefix = internal::prefix(request.headers()).and_then(|prefix| prefix.parse().ok());
+    let prefix = proxied::prefix(request.headers()).and_then(|prefix| prefix.parse().ok());
     let mut response = next.run(request).await;
-    response.headers_mut().extend(prefix.map(|prefix| (internal::PREFIX_HEADER, prefix)));
+    response.headers_mut().extend(prefix.map(|prefix| (proxied::PREFIX_HEADER, prefix)));
     let mut set =
         |name: HeaderName, value| response.headers_mut().insert(name, HeaderValue::from_static(value));
     set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);

@@ -26,7 +26,7 @@ use super::{
     page::Page,
     path::{self, PagePath},
 };
-use crate::{internal, limits};
+use crate::{limits, proxied};
 
 /// Parameters of a URL, or fields of a form.
 pub(super) type Fields = BTreeMap<String, String>;
@@ -59,7 +59,7 @@ impl Visit {
             fields: parse_fields(request.uri.query().unwrap_or_default().as_bytes()),
             view: site.registry.newest_view(&cx),
             is_secure: text(&request.headers, "origin").is_some_and(|origin| origin.starts_with("https:")),
-            prefix: internal::prefix(&request.headers).map(str::to_owned),
+            prefix: proxied::prefix(&request.headers).map(str::to_owned),
             maintenances: OnceLock::new(),
             status,
             site,
@@ -243,8 +243,8 @@ fn cookie_name(status: &NodeStatus) -> String {
 }
 
 fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
-    if internal::prefix(headers).is_some() {
-        return text(headers, internal::CREDENTIAL_HEADER.as_str()).map(|text| Credential(text.into()));
+    if proxied::prefix(headers).is_some() {
+        return text(headers, proxied::CREDENTIAL_HEADER.as_str()).map(|text| Credential(text.into()));
     }
     Some(Credential(cookie_value(headers, &cookie_name(status))?.into()))
 }

@@ -133,7 +133,6 @@ impl EnvoyBootstrap {
 
     /// Content for an Envoy whose command stays beside it. That command passes xDS on from the socket `relay`, in the
     /// place of the servers, and drains it.
-    #[doc(hidden)]
     pub fn to_json_with_relay(&self, relay: &Path) -> Value {
         let mut bootstrap = self.to_json();
         bootstrap["node"]["metadata"][DRAINED] = "true".into();

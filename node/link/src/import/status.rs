@@ -7,7 +7,7 @@ use spine_core::{
     limits::LINK_PROBLEM_BYTES_MAX,
     link::{Link, LinkChange, LinkReport, LinkStatus},
 };
-use spine_registry::{Context, internal::link::DOWN_AFTER};
+use spine_registry::{Context, link::DOWN_AFTER};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Importer;

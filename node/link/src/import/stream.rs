@@ -6,7 +6,7 @@ use spine_core::{
     Dialect, Endpoint, Index, InstanceId, InstanceKey, NodeName, Rejection, ServiceName,
     link::{CopyKey, Import, Link, LinkChange, LinkCopy, LinkRejection, Links, exported},
 };
-use spine_native::internal::feed::decode_stored;
+use spine_native::feed::decode_stored;
 use spine_proto::v1::{
     self, enrollment_client::EnrollmentClient, follow_response::Kind, links_client::LinksClient,
 };

@@ -35,7 +35,6 @@ pub trait ExternalIdentities: Send + Sync {
 
     /// The verifier of a server, which also knows logins with a browser. `None` for other implementations.
     #[cfg(feature = "dialects")]
-    #[doc(hidden)]
     fn of_server(&self) -> Option<&crate::login::Identities> {
         None
     }
@@ -93,7 +92,6 @@ pub enum IdentityError {
 
 impl IdentityError {
     /// Reason for a request that presents the credential itself.
-    #[doc(hidden)]
     pub fn reason(&self) -> Reason {
         match self {
             Self::NoMethod(_) | Self::UnknownIssuer(_) => Reason::UnknownIssuer,

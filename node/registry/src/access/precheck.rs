@@ -45,13 +45,11 @@ pub async fn precheck(registry: &dyn Registry, cx: &Context, demand: &Demand) ->
 
 impl AccessControl {
     /// False if each write of the sender would be refused.
-    #[doc(hidden)]
     pub fn may_write(&self, state: &State, sender: Sender<'_>) -> bool {
         self.certain_refusal(state, sender, &Demand::AnyWrite).is_none()
     }
 
     /// False if a request that needs this right would be refused.
-    #[doc(hidden)]
     pub fn has_right(&self, state: &State, sender: Sender<'_>, need: Need) -> bool {
         self.certain_refusal(state, sender, &Demand::Right(need)).is_none()
     }

@@ -91,7 +91,6 @@ pub(crate) struct ReadRights<'a> {
 /// Identity of the rights that restricted an answer. Two requests with equal ones get the same answers,
 /// whoever sends them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[doc(hidden)]
 pub struct RightsId {
     /// `None` for a credential that isn't valid, in a dry run.
     rules: Option<RulesAddress>,

@@ -9,7 +9,6 @@ use super::{Hub, Waiters, Woken};
 
 /// Exclusive access to a hub. Each thread that asks the hub for anything blocks until this is dropped, so
 /// nobody sees the time between two states.
-#[doc(hidden)]
 pub struct Pause<'a> {
     hub: &'a Hub,
     newest: RwLockWriteGuard<'a, Option<Arc<State>>>,
@@ -18,7 +17,6 @@ pub struct Pause<'a> {
 
 impl Hub {
     /// Stops all readers. The caller must not wait for any task meanwhile, because its thread may be blocked.
-    #[doc(hidden)]
     pub fn pause(&self) -> Pause<'_> {
         // The order in which a publication takes them.
         let waiters = self.waiters.lock();

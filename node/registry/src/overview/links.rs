@@ -7,7 +7,7 @@ use spine_core::{
 };
 
 use super::Finding;
-use crate::{NodeStatus, internal::link::LinkHealth};
+use crate::{NodeStatus, link::LinkHealth};
 
 pub(super) fn finding(
     LinkView { link, instances }: &LinkView,

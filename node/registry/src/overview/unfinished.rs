@@ -10,7 +10,7 @@ use spine_core::{
 use spine_model::config_entry::edit::{Editable, Splitter};
 
 use super::{Finding, is_operator};
-use crate::{Registry, View, internal::shell, login};
+use crate::{Registry, View, login, shell};
 
 /// Findings of one subject, and names in one finding, beyond which the others are left out or counted.
 const NAMED_MAX: usize = 10;

@@ -15,7 +15,7 @@ use spine_core::{
 };
 
 use super::unrouted::{self, Arrival, DeadEnd, XdsClient, whole};
-use crate::{View, internal::shell, shares};
+use crate::{View, shares, shell};
 
 /// Config entries that may lead a service's calls past some of its instances.
 const STEERING: [ConfigKind; 3] =

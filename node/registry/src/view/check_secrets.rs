@@ -14,7 +14,6 @@ use super::View;
 
 impl View {
     /// Leaves out of a value the secrets of the checks that the sender may not write.
-    #[doc(hidden)]
     pub fn conceal<T>(&self, value: &mut T, visit: VisitChecks<T>) {
         if self.shows_all_secrets() {
             return;
@@ -49,7 +48,6 @@ impl View {
 }
 
 /// Leaves out the secrets of one check.
-#[doc(hidden)]
 pub fn remove_secrets(check: &mut Check) {
     if let CheckKind::Http(probe) = &mut check.definition.kind {
         let url: Arc<str> = without_password(&probe.url).into();

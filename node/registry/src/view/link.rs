@@ -30,7 +30,7 @@ impl View {
     #[cfg(feature = "dialects")]
     pub fn link_age(&self, server: &crate::NodeStatus) -> Option<spine_core::Ttl> {
         let link = self.links().get(self.link.as_ref()?)?;
-        crate::internal::link::LinkHealth::of(link, server, self.wall()).age
+        crate::link::LinkHealth::of(link, server, self.wall()).age
     }
 
     /// True if there is a link with this name. Anybody may know that, as in Consul.

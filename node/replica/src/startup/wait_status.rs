@@ -40,7 +40,6 @@ impl WaitStatus {
     }
 
     /// Sets or clears a fault of this machine that explains the wait. The quorum may be intact then.
-    #[doc(hidden)]
     pub fn set_cause(&self, cause: Option<Arc<str>>) {
         *self.cause.lock() = cause;
     }
@@ -64,13 +63,11 @@ impl WaitStatus {
 
     /// Returns true if the node waits for the other voters of its cluster. One that waits for the founding of
     /// its cluster, or catches up with a leader, has lost no quorum.
-    #[doc(hidden)]
     pub fn lacks_quorum(&self) -> bool {
         self.wait.lock().lacks_quorum && self.cause.lock().is_none()
     }
 
     /// Records that the missing servers are voters. That lasts until the next [`set`](Self::set).
-    #[doc(hidden)]
     pub fn set_lacks_quorum(&self) {
         self.wait.lock().lacks_quorum = true;
     }

@@ -5,7 +5,6 @@
 
 pub mod clock;
 pub mod home;
-#[doc(hidden)]
 pub mod memory;
 pub mod net;
 pub mod rng;
@@ -68,7 +67,6 @@ impl World {
 
     /// Lets a node use the runtime that starts it, for all but the replication. It is for the program `spine`,
     /// and for tests that move a node's clock.
-    #[doc(hidden)]
     pub fn on_callers_runtime(self) -> Self {
         Self { raft_home: RaftHome::OwnThreadOnly, ..self }
     }

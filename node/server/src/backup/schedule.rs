@@ -13,7 +13,7 @@ use std::{
 
 use spine_core::snapshot;
 use spine_registry::{NodeStatus, Registry, Role};
-use spine_replica::{internal::as_part_of_node, world::clock::Clock};
+use spine_replica::{as_part_of_node, world::clock::Clock};
 use tokio::{
     runtime::{Builder, Runtime},
     sync::watch,

@@ -7,7 +7,7 @@ use std::{io, sync::Arc};
 
 use spine_core::{State, snapshot};
 use spine_registry::memory::{Budget, HeldState};
-use spine_replica::internal::as_part_of_node;
+use spine_replica::as_part_of_node;
 use tokio::{
     runtime::Builder,
     sync::{mpsc, oneshot},

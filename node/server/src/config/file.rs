@@ -21,7 +21,6 @@ type PipeText = Result<String, Arc<io::Error>>;
 static PIPES: Mutex<BTreeMap<(u64, u64), PipeText>> = Mutex::new(BTreeMap::new());
 
 /// True if the path of `--config` names a pipe, which can't be shared with another process.
-#[doc(hidden)]
 pub fn is_pipe(path: &Path) -> bool {
     fs::metadata(at_home(path)).is_ok_and(|found| found.file_type().is_fifo())
 }

@@ -13,14 +13,12 @@ use crate::{
 
 impl ServerIdentity {
     /// Address that the server advertises, if its machine doesn't have it.
-    #[doc(hidden)]
     pub fn missing_address(&self) -> Option<IpAddr> {
         let address = self.settings.advertise.parse().ok().filter(|_| !self.settings.translated)?;
         own_address::is_missing(address).then_some(address)
     }
 
     /// True if `spine move` has stored something else since this identity was read.
-    #[doc(hidden)]
     pub fn has_moved(&self) -> bool {
         let now = self.data_dir().and_then(|data_dir| Self::read(data_dir).ok().flatten());
         now.is_some_and(|now| now.place() != self.place())

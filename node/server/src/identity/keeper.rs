@@ -14,9 +14,7 @@ use spine_core::{
     access::SecretHash,
     identity::{ClusterCa, IdentityChange, IdentityRole, Invitation, Newcomer},
 };
-use spine_identity::{
-    ClusterAuthority, Error, internal::WrappingKey, renewal_time, update_private, write_private,
-};
+use spine_identity::{ClusterAuthority, Error, WrappingKey, renewal_time, update_private, write_private};
 use spine_proto::v1;
 use spine_registry::{
     Context, Registry,

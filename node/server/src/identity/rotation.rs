@@ -17,10 +17,7 @@ use spine_core::{
         IdentityChange, IdentityRole, KeysChange, MemberKey, NewKeys, Recovery, Rotation, ServerKeys,
     },
 };
-use spine_identity::{
-    FoundingSecret,
-    internal::{RecoveryKey, wrap},
-};
+use spine_identity::{FoundingSecret, RecoveryKey, wrap};
 use spine_proto::v1;
 use spine_registry::{
     Context, Error, Registry, Role,

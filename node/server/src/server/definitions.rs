@@ -16,8 +16,8 @@ use spine_core::{
 use spine_model::{catalog::DetailedCheck, objects::NO_SECRET};
 use spine_registry::{
     Context, Error, Registry,
-    internal::registration::Agent,
     read::Read,
+    registration::Agent,
     registry::{Consistency, Credential},
 };
 use spine_replica::{Task, World};

@@ -6,7 +6,7 @@ use axum::Router;
 use spine_consul::ConsulService;
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
-use spine_native::internal::NativeService;
+use spine_native::NativeService;
 use spine_replica::Node;
 use tonic::service::Routes;
 use tower::{Layer, util::Either};
@@ -87,7 +87,7 @@ fn http_router(
 ) -> Router {
     let page = spine_ui::router_with_host(handles.registry.clone(), Some(Arc::new(handles.clone())));
     // An agent follows services on the one connection that it has.
-    let feed = spine_native::internal::feed::router(handles.registry.clone(), Some(host), Dialect::Consul);
+    let feed = spine_native::feed::router(handles.registry.clone(), Some(host), Dialect::Consul);
     let dialects = page.merge(feed).merge(consul.into_router());
     requests
         .limit(handles.router().merge(dialects), Dialect::Consul)

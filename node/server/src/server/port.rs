@@ -15,8 +15,8 @@ use hyper_util::{
     server::{conn::auto, graceful::GracefulShutdown},
 };
 use spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
-use spine_native::internal::feed::FOLLOW;
-use spine_registry::{internal::route::Priority, memory::with_priority};
+use spine_native::feed::FOLLOW;
+use spine_registry::{memory::with_priority, route::Priority};
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
     preface::Prefaced,

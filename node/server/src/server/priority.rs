@@ -2,16 +2,16 @@
 
 use http::Request;
 use spine_consul::host::FOLLOW;
-use spine_registry::internal::route::Priority;
+use spine_registry::route::Priority;
 
 /// Priority of a request to an HTTP port.
 pub fn of_http<B>(request: &Request<B>) -> Priority {
     let path = request.uri().path();
     // Only agents follow the feed on an HTTP port. It takes the place of their beats.
-    if path == spine_native::internal::feed::FOLLOW {
+    if path == spine_native::feed::FOLLOW {
         return Priority::HostQuery;
     }
-    match spine_consul::internal::classify(request.method(), path).class.priority {
+    match spine_consul::classify(request.method(), path).class.priority {
         Priority::Ordinary => of_other_path(path),
         // This header turns the list of servers into a stream.
         Priority::HostCall if request.method().is_safe() && request.headers().contains_key(FOLLOW) => {
@@ -23,7 +23,7 @@ pub fn of_http<B>(request: &Request<B>) -> Priority {
 
 /// Priority of a request to a gRPC port.
 pub(super) fn of_grpc<B>(request: &Request<B>) -> Priority {
-    spine_native::internal::classify(request.uri().path()).priority
+    spine_native::classify(request.uri().path()).priority
 }
 
 /// Priority of a request to etcd's port.

@@ -12,7 +12,7 @@ use axum::{
 use spine_consul::{ConsulService, StartingServer};
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
-use spine_native::internal::NativeService;
+use spine_native::NativeService;
 use spine_registry::{Registry, fair::Client, grpc_status::LACKS_QUORUM};
 use spine_replica::startup::WaitStatus;
 use tokio::sync::SetOnce;

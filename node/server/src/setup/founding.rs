@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use spine_identity::{FoundingSecret, write_private};
-use spine_replica::{World, internal::predecessors_ended};
+use spine_replica::{World, predecessors_ended};
 
 use super::{Draft, Founding, Prepared, Setup, SetupError};
 use crate::{

@@ -13,7 +13,7 @@ use spine_identity::{
     Error, IdentityDirectory, Invitation, Role, enroll_server, grpc_addresses, write_private,
 };
 use spine_proto::v1;
-use spine_replica::{World, internal::predecessors_ended};
+use spine_replica::{World, predecessors_ended};
 
 use super::{Draft, Prepared, Setup, SetupError, has_data};
 use crate::{

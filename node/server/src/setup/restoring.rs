@@ -15,16 +15,17 @@ use spine_core::{
 };
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{
-    ClusterAuthority, Error, Fingerprint, FoundingSecret, describe,
-    internal::{RecoveryFile, RecoveryKey, RestoreTerms, describe_unverified},
-    write_private,
+    ClusterAuthority, Error, Fingerprint, FoundingSecret, RecoveryFile, RecoveryKey, RestoreTerms, describe,
+    describe_unverified, write_private,
 };
 use spine_registry::{
     seal::{SealKeys, SecretKey, sealing_key},
     secrets::reseal_state,
 };
-use spine_replica::raft::recovery::NUMBERS_SKIPPED;
-use spine_replica::{World, internal::predecessors_ended, raft::checkpoint::Progress};
+use spine_replica::{
+    World, predecessors_ended,
+    raft::{checkpoint::Progress, recovery::NUMBERS_SKIPPED},
+};
 
 use super::{Draft, Prepared, Setup, SetupError};
 use crate::{

@@ -21,13 +21,11 @@ pub(super) const DATA_DIR: &str = "/var/lib/spine";
 const PRIVATE_DATA_DIR: &str = "/var/lib/private/spine";
 
 /// Configuration file of the unit, if the machine has one.
-#[doc(hidden)]
 pub fn config_file() -> Option<PathBuf> {
     Some(CONFIG_FILE.into()).filter(|file: &PathBuf| file.exists())
 }
 
 /// True if root sets up the data directory of a unit that systemd can start.
-#[doc(hidden)]
 pub fn would_serve(setup: &super::Setup) -> bool {
     let has_unit = Path::new("/run/systemd/system").is_dir() && config_file().is_some();
     let is_default =
@@ -36,7 +34,6 @@ pub fn would_serve(setup: &super::Setup) -> bool {
 }
 
 /// Data directory that a configuration file names.
-#[doc(hidden)]
 pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
     combined(Options::default(), Some(file)).ok()?.data_dir
 }
@@ -46,7 +43,6 @@ pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
 ///
 /// # Errors
 /// The link can't be made.
-#[doc(hidden)]
 pub fn restore_link() -> io::Result<()> {
     if Path::new(PRIVATE_DATA_DIR).is_dir() && Path::new(DATA_DIR).symlink_metadata().is_err() {
         std::os::unix::fs::symlink("private/spine", DATA_DIR)?;

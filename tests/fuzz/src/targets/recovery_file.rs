@@ -4,7 +4,7 @@ use std::{fs::File, io::Write, os::fd::AsRawFd, path::Path};
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use spine_grant::SigningKey;
-use spine_identity::internal::RecoveryFile;
+use spine_identity::RecoveryFile;
 
 pub(crate) fn run(input: &[u8]) -> bool {
     let Some(file) = read(input) else { return false };

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use spine_consul::offer::ServiceOffer;
 use spine_core::{Index, Instance, Node, NodeDefinition, NodeDetails, NodeName, ServiceDetails, ServiceName};
-use spine_native::internal::feed::encode_stored;
+use spine_native::feed::encode_stored;
 
 use super::*;
 use crate::limits::{

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_client::proto as v1;
-use spine_registry::internal::shell;
+use spine_registry::shell;
 
 use super::{ClusterFacts, Diagnosis, Finding, size};
 use crate::doctor::finding::Verdict;

@@ -2,8 +2,8 @@
 
 use http::StatusCode;
 use spine_core::{FindInstance, InstanceId, InstanceKey, NodeName, Scope};
-pub(crate) use spine_registry::internal::maintenance::check;
-use spine_registry::{Consistency, internal::maintenance::Maintenance};
+pub(crate) use spine_registry::maintenance::check;
+use spine_registry::{Consistency, maintenance::Maintenance};
 
 use crate::{
     call::{Call, HandlerResult},

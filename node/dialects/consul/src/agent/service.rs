@@ -9,9 +9,9 @@ use spine_core::{
 };
 use spine_model::{Reader, catalog::ServiceBody};
 use spine_registry::{
-    internal::registration::{Agent, Registered},
     reach::outages,
     read::Read,
+    registration::{Agent, Registered},
     registry::{Consistency, Error},
     view::View,
 };

@@ -18,7 +18,6 @@ use crate::{agent::service::NO_HEARTBEATS, error::Failure, wire::AgentServiceWir
 /// Setting of a proxy by which Consul's API gives the port of its metrics.
 const METRICS_ADDRESS: &str = "envoy_prometheus_bind_addr";
 
-#[doc(hidden)]
 impl ServiceOffer {
     /// Offer of a service.
     ///
@@ -94,7 +93,6 @@ fn any_node() -> NodeName {
     NodeName::parse("host").expect("it is a valid name")
 }
 
-#[doc(hidden)]
 impl CheckOffer {
     /// Offer of a check, without its initial output. `None` if an agent's routes can't register it.
     pub fn of_definition(definition: &CheckDefinition, details: &CheckDetails) -> Option<Self> {
@@ -120,7 +118,6 @@ impl CheckOffer {
     }
 }
 
-#[doc(hidden)]
 impl HostWrite {
     /// Report to a TTL check.
     pub fn report_to(check: CheckId, status: Status, output: &str) -> Self {
@@ -165,7 +162,6 @@ impl HostWrite {
     }
 }
 
-#[doc(hidden)]
 impl Put {
     /// The same request, by whose repetition a service gets no lease.
     #[must_use]

@@ -1,6 +1,6 @@
 //! Classes of routes. Each method of a route names one in its row.
 
-use spine_registry::internal::route::{Effect, Priority};
+use spine_registry::route::{Effect, Priority};
 
 /// Properties of a route that ports, agents and the shared steps of a request need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -57,7 +57,6 @@ impl Hasher {
 }
 
 /// Hashes a password. That takes a processor for a moment.
-#[doc(hidden)]
 pub fn hash_password(password: &str, salt: u128) -> Arc<str> {
     let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt.to_le_bytes());
     hash.expect("salt and password have valid lengths").to_string().into()

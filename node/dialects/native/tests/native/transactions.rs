@@ -11,7 +11,7 @@ use spine_core::{
     access::{Access, Resource},
     limits::TXN_OPS_MAX,
 };
-use spine_native::{internal::decode, limits};
+use spine_native::{limits, registration::decode};
 use spine_proto::v1::{
     self, check_definition::Kind, held_lock::Lock, lease_client::LeaseClient, lock_client::LockClient,
     sessions_client::SessionsClient, transact_result::Result as Done, transact_unmet::Why,

@@ -8,7 +8,7 @@ use spine_core::{
     NewestAuditRecords, WallTime,
     access::{ANONYMOUS, CredentialId, Governance},
 };
-use spine_registry::{Error, access::hash_secret, internal::shell};
+use spine_registry::{Error, access::hash_secret, shell};
 
 use super::{Change, Plan, Write};
 use crate::{

@@ -10,9 +10,9 @@ use spine_core::{
 };
 use spine_registry::{
     Error,
-    internal::maintenance::{self, Maintenance},
-    internal::shell,
+    maintenance::{self, Maintenance},
     shares::{self, Shares},
+    shell,
 };
 
 use super::{Change, Drained, Plan, Write, write::unchanged};

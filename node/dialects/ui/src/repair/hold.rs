@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use spine_core::{AllChecks, Command, EndpointsOn, MassFailure, ServiceHealth, Status};
-use spine_registry::{Error, internal::shell};
+use spine_registry::{Error, shell};
 
 use super::{Change, Plan, Write};
 use crate::{

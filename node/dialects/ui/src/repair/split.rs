@@ -10,7 +10,7 @@ use spine_model::{
     config_entry::edit::{self, Editable, Resolver, Split, Splitter},
     says_nothing,
 };
-use spine_registry::{Error, internal::shell};
+use spine_registry::{Error, shell};
 
 use super::{Change, Plan, Write, managed, write::unchanged};
 use crate::{

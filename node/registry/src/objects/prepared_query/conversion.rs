@@ -13,7 +13,7 @@ use spine_model::{
 use uuid::Uuid;
 
 use crate::{
-    internal::execution::check_name,
+    execution::check_name,
     objects::{ObjectError, shared, shown::texts},
 };
 

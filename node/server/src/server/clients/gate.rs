@@ -24,8 +24,8 @@ use spine_registry::{
     Error,
     excess::Excess,
     fair::Client,
-    internal::route::Priority,
     memory::{Budget, REQUEST_BYTES, Reservation, Use},
+    route::Priority,
 };
 use tokio::time::{Instant, timeout};
 use tonic::Status;

@@ -12,7 +12,7 @@ use axum::{
 use parking_lot::Mutex;
 use spine_core::Dialect;
 use spine_registry::{
-    Registry, access::Sender, client_address, excess::Excess, fair::Client, internal::route::Priority,
+    Registry, access::Sender, client_address, excess::Excess, fair::Client, route::Priority,
 };
 
 use super::{

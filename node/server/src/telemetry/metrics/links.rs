@@ -9,7 +9,7 @@ use prometheus_client::{
 };
 use spine_consul::MetricValue;
 use spine_core::link::Link;
-use spine_registry::{Registry, internal::link::LinkHealth};
+use spine_registry::{Registry, link::LinkHealth};
 
 use super::{RegisteredMetrics, registration::ReadMetric};
 

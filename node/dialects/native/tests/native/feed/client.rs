@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::channel::mpsc;
 use spine_core::Endpoint;
-use spine_native::internal::feed::decode_stored;
+use spine_native::feed::decode_stored;
 use spine_proto::v1::{self, feed_client::FeedClient, follow_response::Kind, subscription::Services};
 use tokio::time::timeout;
 use tonic::{Status, Streaming};

@@ -115,7 +115,7 @@ impl Cluster {
     pub(super) fn register_all(&self, requests: impl Iterator<Item = v1::RegisterRequest>) {
         let requests = requests.map(|request| {
             let decoded =
-                spine_native::internal::decode::registration(request, NodeName::least(), None).unwrap();
+                spine_native::registration::decode::registration(request, NodeName::least(), None).unwrap();
             Request::internal(Command::Register(decoded.main.registration.register.into()))
         });
         let mut history = self.history.lock().unwrap();
