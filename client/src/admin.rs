@@ -7,9 +7,6 @@ use crate::{
     pool::{Caller, Download},
 };
 
-/// Name of the feature in the error from an older server.
-const AUTOPILOT: &str = "the calls for the autopilot";
-
 /// Administration of the cluster: diagnosis, upgrades, snapshots.
 #[derive(Clone, Debug)]
 pub struct Admin(pub(crate) Caller);
@@ -64,7 +61,7 @@ impl Admin {
     /// Reads the settings by which the leader assesses the servers and changes the members.
     pub async fn autopilot(&self) -> Result<v1::GetAutopilotResponse> {
         let request = v1::GetAutopilotRequest { consistency: self.0.consistency() };
-        self.0.pool.call(Kind::Read, request).await.map_err(|error| error.lacking(AUTOPILOT))
+        self.0.pool.call(Kind::Read, request).await
     }
 
     /// Replaces these settings. With `expected_index`, returns false and writes nothing unless that is their
@@ -75,7 +72,7 @@ impl Admin {
         expected_index: Option<u64>,
     ) -> Result<bool> {
         let request = v1::SetAutopilotRequest { settings: Some(settings), expected_index };
-        Ok(self.0.pool.call(Kind::Write, request).await.map_err(|error| error.lacking(AUTOPILOT))?.written)
+        Ok(self.0.pool.call(Kind::Write, request).await?.written)
     }
 
     /// Starts the download of a snapshot, the whole state at one moment, from the first server that provides
@@ -96,11 +93,10 @@ impl Admin {
         Ok(self.0.pool.call(Kind::Read, request).await?.status)
     }
 
-    /// Fails unless this client may read all services and all nodes, as the mirror must. Returns false if the
-    /// server is too old to check that.
-    pub async fn check_mirror_rights(&self) -> Result<bool> {
+    /// Fails unless this client may read all services and all nodes, as the mirror must.
+    pub async fn check_mirror_rights(&self) -> Result<()> {
         let request = v1::GetMirrorRequest { consistency: self.0.consistency(), check_catalog: true };
-        Ok(self.0.pool.call(Kind::Read, request).await?.catalog_checked)
+        self.0.pool.call(Kind::Read, request).await.map(drop)
     }
 
     /// Sends a request of the mirror, or of its operator.

@@ -3,17 +3,16 @@
 use spine_proto::v1::{self, deregister_request::Target};
 
 use crate::{
-    error::{Error, Kind, Result},
-    links::{LinkedCatalog, check_datacenter},
+    error::{Kind, Result},
+    links::LinkedCatalog,
     pool::{Caller, RegisteredInstance},
-    registration::strict,
     rpc::WithWarning,
 };
 
 /// Registers, lists and resolves nodes and services.
 ///
 /// The methods that end in `_where` take a filter, with the syntax and the selectors of `?filter` in Consul's
-/// API. The servers evaluate it. With a server before 0.6, a call that has a filter fails as `unsupported`.
+/// API. The servers evaluate it.
 #[derive(Clone, Debug)]
 pub struct Catalog(
     pub(crate) Caller,
@@ -39,8 +38,6 @@ impl Catalog {
     /// Registers a node, an instance or checks: pass a [`Registration`](crate::Registration), or the complete
     /// request message. Repeating the same registration changes nothing. It is a heartbeat only for an instance
     /// without checks: a TTL check still needs its reports.
-    ///
-    /// A server before 0.6 refuses a request with fields that it would ignore, such as a proxy.
     pub async fn register(&self, request: impl Into<v1::RegisterRequest>) -> Result<v1::RegisterResponse> {
         Ok(self.register_with_warning(request.into()).await?.0)
     }
@@ -50,11 +47,10 @@ impl Catalog {
         &self,
         request: v1::RegisterRequest,
     ) -> Result<(v1::RegisterResponse, Option<String>)> {
-        let request = strict::guard(request);
         let (instance, known) = (RegisteredInstance::of(&request), self.0.pool.server_instances());
         let is_on_server = instance.as_ref().is_some_and(|instance| known.includes(instance));
         let pool = self.0.pool.for_instance(&request.node, is_on_server);
-        let (response, warning) = pool.call_numbered(WithWarning(request)).await.map_err(strict::explain)?;
+        let (response, warning) = pool.call_numbered(WithWarning(request)).await?;
         if let Some((instance, host)) = instance.zip(pool.host()) {
             known.record(instance, !response.node.eq_ignore_ascii_case(host));
         }
@@ -69,8 +65,7 @@ impl Catalog {
     ) -> Result<v1::UpdateInstanceResponse> {
         let request = request.into();
         let is_on_server = self.0.pool.server_instances().has_instance(&request.instance);
-        let updated = self.0.pool.for_instance(&request.node, is_on_server).call_numbered(request).await;
-        updated.map_err(|error| error.lacking("updates of instances"))
+        self.0.pool.for_instance(&request.node, is_on_server).call_numbered(request).await
     }
 
     /// Removes an instance with its checks. Without `node`, the instance is looked up on the agent's host, and
@@ -125,8 +120,6 @@ impl Catalog {
                 datacenter: self.1.clone(),
             };
             let page: v1::ListNodesResponse = self.0.pool.call(Kind::Read, request).await?;
-            check_filtered(filter, page.filtered)?;
-            check_datacenter(&self.1, page.header.as_ref())?;
             all.extend(page.nodes);
             if !page.more {
                 return Ok(all);
@@ -154,8 +147,6 @@ impl Catalog {
                 datacenter: self.1.clone(),
             };
             let page: v1::ListServicesResponse = self.0.pool.call(Kind::Read, request).await?;
-            check_filtered(filter, page.filtered)?;
-            check_datacenter(&self.1, page.header.as_ref())?;
             all.extend(page.services);
             if !page.more {
                 return Ok(all);
@@ -186,8 +177,7 @@ impl Catalog {
         let mut all: Vec<v1::Endpoint> = Vec::new();
         loop {
             let request = v1::MeshInstancesRequest { instances: Some(self.next_page(service, filter, &all)) };
-            let page = self.0.pool.call(Kind::Read, request).await;
-            let page = page.map_err(|error| error.lacking("lists of the mesh's instances"))?;
+            let page = self.0.pool.call(Kind::Read, request).await?;
             all.extend(page.endpoints);
             if !page.more {
                 return Ok(all);
@@ -235,8 +225,7 @@ impl Catalog {
         &self,
         request: v1::NodeInstancesRequest,
     ) -> Result<v1::NodeInstancesResponse> {
-        let page = self.0.pool.call(Kind::Read, request).await;
-        page.map_err(|error| error.lacking("lists of a node's instances"))
+        self.0.pool.call(Kind::Read, request).await
     }
 
     /// Reads one page of a service's instances. Uses the client's consistency unless the request sets one.
@@ -247,10 +236,7 @@ impl Catalog {
         if request.consistency == 0 {
             request.consistency = self.0.consistency();
         }
-        let page = self.0.pool.call(Kind::Read, request.clone()).await?;
-        check_filtered(&request.filter, page.filtered)?;
-        check_datacenter(&request.datacenter, page.header.as_ref())?;
-        Ok(page)
+        self.0.pool.call(Kind::Read, request).await
     }
 
     /// Reads the instances that may receive requests for a service: the passing ones, with their weights.
@@ -269,16 +255,8 @@ impl Catalog {
         if request.consistency == 0 {
             request.consistency = self.0.consistency();
         }
-        let resolved = self.0.pool.call(Kind::Read, request.clone()).await?;
-        check_filtered(&request.filter, resolved.filtered)?;
-        check_datacenter(&request.datacenter, resolved.header.as_ref())?;
-        Ok(resolved)
+        self.0.pool.call(Kind::Read, request).await
     }
-}
-
-/// Refuses the response of a server that has ignored the request's filter.
-pub(crate) fn check_filtered(filter: &str, is_filtered: bool) -> Result<()> {
-    if filter.is_empty() || is_filtered { Ok(()) } else { Err(Error::too_old("unsupported", "filters")) }
 }
 
 pub(crate) fn key(endpoint: &v1::Endpoint) -> Option<v1::InstanceKey> {

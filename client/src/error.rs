@@ -190,25 +190,6 @@ impl Error {
         if self.is_transient() { self.into_unknown(&format!("{write} is not confirmed")) } else { self }
     }
 
-    /// Refusal by a server that is too old for `what`.
-    pub(crate) fn too_old(code: &str, what: &str) -> Self {
-        Self::Refused(Refusal {
-            code: code.to_owned(),
-            message: format!("the server doesn't support {what}: that needs release 0.6 or later"),
-            remedy: "upgrade the servers".to_owned(),
-            retry: false,
-            not_found: false,
-        })
-    }
-
-    /// Says what the server lacks, if it doesn't know a call of release 0.6.
-    pub(crate) fn lacking(self, what: &str) -> Self {
-        match self {
-            Self::Refused(refusal) if refusal.code == "unknown_method" => Self::too_old(&refusal.code, what),
-            error => error,
-        }
-    }
-
     /// Names the context that has the addresses of unreachable servers.
     pub(crate) fn in_context(self, context: Option<&str>) -> Self {
         match (self, context) {

@@ -13,9 +13,6 @@ use crate::{
     runtime::{CallerTask, anywhere},
 };
 
-/// Name of the feature in the error from an older server.
-const FEATURE: &str = "user events";
-
 /// Sends and receives user events. The cluster keeps the newest 256.
 #[derive(Clone, Debug)]
 pub struct Events(Caller);
@@ -40,7 +37,7 @@ impl Events {
 
     /// Sends an event, with a request that can say whom it is for.
     pub async fn fire_with(&self, request: v1::FireEventRequest) -> Result<u64> {
-        Ok(self.0.pool.call_numbered(request).await.map_err(|error| error.lacking(FEATURE))?.index)
+        Ok(self.0.pool.call_numbered(request).await?.index)
     }
 
     /// Lists the kept events with this name, the oldest first. An empty name selects all.
@@ -68,7 +65,7 @@ impl Events {
     async fn list_after(&self, name: &str, after_index: u64) -> Result<v1::ListEventsResponse> {
         let request =
             v1::ListEventsRequest { name: name.to_owned(), after_index, consistency: self.0.consistency() };
-        self.0.pool.call(Kind::Read, request).await.map_err(|error| error.lacking(FEATURE))
+        self.0.pool.call(Kind::Read, request).await
     }
 }
 

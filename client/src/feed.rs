@@ -41,22 +41,17 @@ use crate::{
     runtime::anywhere,
 };
 
-/// Codes with which a server before 0.6 refuses the call, and a proxy that doesn't know it.
-const UNKNOWN_CALL: [&str; 2] = ["unknown_method", "unimplemented"];
-
 /// Feed that is not started yet.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct FeedBuilder {
     caller: Caller,
     subscriptions: Subscriptions,
-    /// True if the first server without the feed ends it, because the caller has another way.
-    has_fallback: bool,
 }
 
 impl FeedBuilder {
     pub(crate) fn new(caller: Caller) -> Self {
-        Self { caller, subscriptions: Subscriptions::default(), has_fallback: false }
+        Self { caller, subscriptions: Subscriptions::default() }
     }
 
     /// Follows this service, which needn't exist. Names match in any case. A feed has up to 4,096.
@@ -69,11 +64,6 @@ impl FeedBuilder {
     pub fn prefix(mut self, prefix: &str) -> Self {
         self.subscriptions.add_prefix(prefix);
         self
-    }
-
-    #[cfg(feature = "resolver")]
-    pub(crate) fn with_fallback(self) -> Self {
-        Self { has_fallback: true, ..self }
     }
 
     /// Starts the feed. Returns when the copy is complete, and has every change that was acknowledged before this
@@ -96,7 +86,6 @@ impl FeedBuilder {
             problem: None,
             reported: Reported::Nothing,
             pause: None,
-            old_servers: 0,
         };
         Box::pin(anywhere(feed.read_snapshot())).await?;
         Ok(feed)
@@ -117,8 +106,6 @@ pub struct Feed {
     reported: Reported,
     /// Last pause between two servers since a confirmation.
     pause: Option<Duration>,
-    /// Servers without the feed since one has served it.
-    old_servers: usize,
 }
 
 /// News of a [`Feed`].
@@ -309,17 +296,8 @@ impl Feed {
         let step = received.and_then(|received| self.apply(received));
         let Err(error) = step else { return step };
         self.stream = None;
-        let is_old = lacks_feed(&error);
-        if is_old {
-            self.messages.skip_server();
-            self.old_servers += 1;
-            if !self.settings.has_fallback && self.old_servers < self.settings.caller.pool.servers() {
-                return Ok(Step::Changed(Vec::new()));
-            }
-        }
-        self.old_servers = 0;
         self.messages.close(*self.pause.insert(longer(self.pause)));
-        Err(if is_old { Error::too_old(UNKNOWN_CALL[0], "the feed") } else { error })
+        Err(error)
     }
 
     fn apply(&mut self, received: Received<v1::FollowResponse>) -> Result<Step> {
@@ -332,7 +310,6 @@ impl Feed {
                 let progress =
                     Progress::new(count, accepts_stale, pool.deadline(), arrived).after(self.lists.index);
                 self.stream = Some(OpenStream { progress, incoming: Incoming::default() });
-                self.old_servers = 0;
                 message
             }
             Received::Further(message) => message,
@@ -391,11 +368,6 @@ impl Feed {
 /// Error for a copy that no server has confirmed for this time.
 pub(crate) fn unconfirmed(time: Duration) -> Error {
     Error::Unreachable(format!("the instances were not confirmed for {} s", time.as_secs()).into())
-}
-
-/// Returns true if the server is older than the feed.
-pub(crate) fn lacks_feed(error: &Error) -> bool {
-    matches!(error, Error::Refused(refusal) if UNKNOWN_CALL.contains(&refusal.code.as_str()))
 }
 
 /// Converts the end of a subscription into the failure of a call.

@@ -79,8 +79,7 @@ impl Governance {
 
     /// Lists the grants, and the tokens that expire, which one server has seen: the first that answers.
     pub async fn used_credentials(&self) -> Result<Vec<v1::UsedCredential>> {
-        let listed = self.0.pool.call(Kind::Read, v1::ListUsedCredentialsRequest {}).await;
-        Ok(listed.map_err(|error| error.lacking("the list of credentials in use"))?.credentials)
+        Ok(self.0.pool.call(Kind::Read, v1::ListUsedCredentialsRequest {}).await?.credentials)
     }
 
     /// Asks whether this client's credential allows an access, such as `write` of the `service` `photo`, and
@@ -138,8 +137,7 @@ impl Governance {
 
     /// Begins the login of a person with a browser.
     pub async fn begin_login(&self, request: v1::BeginLoginRequest) -> Result<v1::BeginLoginResponse> {
-        let begun = self.0.pool.for_credential()?.call(Kind::Read, request).await;
-        begun.map_err(|error| error.lacking("the login with a browser"))
+        self.0.pool.for_credential()?.call(Kind::Read, request).await
     }
 
     /// Ends that login, with the code from the provider.
@@ -160,7 +158,6 @@ impl Governance {
     /// With a `secret` of your own, a UUID, the token isn't lost if the call ends with an unknown outcome.
     pub async fn create_first_token(&self, secret: Option<&str>) -> Result<String> {
         let request = v1::CreateFirstTokenRequest { secret: secret.unwrap_or_default().to_owned() };
-        let created = self.0.pool.for_credential()?.call(Kind::Write, request).await;
-        Ok(created.map_err(|error| error.lacking("the call for the first token"))?.secret)
+        Ok(self.0.pool.for_credential()?.call(Kind::Write, request).await?.secret)
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use spine_proto::v1::{self, list_checks_request::Of};
 
 use crate::{
-    catalog::check_filtered,
     error::{Kind, Result},
     pool::Caller,
 };
@@ -94,7 +93,6 @@ impl Health {
         let mut all: Vec<v1::Check> = Vec::new();
         loop {
             let page: v1::ListChecksResponse = self.0.pool.call(Kind::Read, request.clone()).await?;
-            check_filtered(filter, page.filtered)?;
             all.extend(page.checks);
             if !page.more {
                 return Ok(all);

@@ -53,18 +53,12 @@ impl Identities {
 
     /// Lists the invitations, tokens and operators that stem from an operator.
     pub async fn describe_operator(&self, name: impl Into<String>) -> Result<v1::DescribeOperatorResponse> {
-        let described = self.0.pool.call(Kind::Read, v1::DescribeOperatorRequest { name: name.into() }).await;
-        described.map_err(|error| error.lacking("the call that describes an operator"))
+        self.0.pool.call(Kind::Read, v1::DescribeOperatorRequest { name: name.into() }).await
     }
 
     /// Creates a user of etcd's API, or gives one further prefixes. Returns its password, if it has got a new one.
     pub async fn put_etcd_user(&self, request: v1::PutEtcdUserRequest) -> Result<Option<String>> {
-        let user = self
-            .0
-            .pool
-            .call(Kind::Write, request)
-            .await
-            .map_err(|error| error.lacking("the call for users of etcd's API"))?;
+        let user = self.0.pool.call(Kind::Write, request).await?;
         Ok(Some(user.password).filter(|password| !password.is_empty()))
     }
 
@@ -86,7 +80,6 @@ impl Identities {
     /// Begins to replace the cluster's CA and its sealing key. Returns the number of the new CA;
     /// [`ca`](Self::ca) shows the progress.
     pub async fn rotate_keys(&self, request: v1::RotateKeysRequest) -> Result<u32> {
-        let begun = self.0.pool.call(Kind::Write, request).await;
-        Ok(begun.map_err(|error| error.lacking("the rotation of both keys"))?.generation)
+        Ok(self.0.pool.call(Kind::Write, request).await?.generation)
     }
 }

@@ -126,7 +126,6 @@ impl Kv {
             kvs.extend(page.kvs);
             next = page.next;
         }
-        // Only the first page's index belongs to the revision: servers before 0.6 put their newest one on others.
         Ok(Listing { kvs, index: header.unwrap_or_default().applied_index, revision })
     }
 
@@ -158,7 +157,7 @@ impl Kv {
             from_revision,
             consistency: self.0.consistency(),
         };
-        self.0.pool.call(Kind::Read, request).await.map_err(|error| error.lacking("the history of keys"))
+        self.0.pool.call(Kind::Read, request).await
     }
 
     /// Counts the keys of a range.

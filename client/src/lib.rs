@@ -202,7 +202,7 @@ impl Client {
         self.kv.caller().pool.may_use(member)
     }
 
-    /// Node of the host, if the client's only address is that of a host's agent of 0.6 or later. It is known after
+    /// Node of the host, if the client's only address is that of a host's agent. It is known after
     /// the first call. Writes to that node, and those that name no node, go to the agent alone, also with
     /// [`Builder::follow_members`]. The exceptions are instances with a lease, and those that this client has
     /// registered at another machine's address.

@@ -4,7 +4,7 @@ use spine_proto::v1;
 
 use crate::{
     Catalog, Client,
-    error::{Error, Kind, Result},
+    error::{Kind, Result},
     pool::Caller,
 };
 
@@ -22,33 +22,24 @@ impl Client {
 impl Links {
     /// Uses an invitation of another cluster. The copy can be read once [`list`](Self::list) shows the link as `up`.
     pub async fn add(&self, request: v1::AddLinkRequest) -> Result<v1::AddLinkResponse> {
-        self.0.pool.call(Kind::Write, request).await.map_err(lacking)
+        self.0.pool.call(Kind::Write, request).await
     }
 
     /// Removes a link with its copy.
     pub async fn remove(&self, name: impl Into<String>) -> Result<()> {
-        self.0
-            .pool
-            .call(Kind::Write, v1::RemoveLinkRequest { name: name.into() })
-            .await
-            .map(drop)
-            .map_err(lacking)
+        self.0.pool.call(Kind::Write, v1::RemoveLinkRequest { name: name.into() }).await.map(drop)
     }
 
     /// Lists the links, by name.
     pub async fn list(&self) -> Result<Vec<v1::Link>> {
-        Ok(self.0.pool.call(Kind::Read, v1::ListLinksRequest {}).await.map_err(lacking)?.links)
+        Ok(self.0.pool.call(Kind::Read, v1::ListLinksRequest {}).await?.links)
     }
 
     /// Replaces the services that another cluster gets: names, and prefixes with `*` at their end.
     pub async fn export(&self, cluster: impl Into<String>, services: Vec<String>) -> Result<()> {
         let request = v1::SetExportRequest { cluster: cluster.into(), services };
-        self.0.pool.call(Kind::Write, request).await.map(drop).map_err(lacking)
+        self.0.pool.call(Kind::Write, request).await.map(drop)
     }
-}
-
-fn lacking(error: Error) -> Error {
-    error.lacking("links")
 }
 
 /// Services of a linked cluster, from [`Catalog::datacenter`]. This cluster's servers answer from their copy, so no call
@@ -79,12 +70,4 @@ impl LinkedCatalog {
     pub async fn resolve(&self, service: &str) -> Result<v1::ResolveResponse> {
         self.0.resolve(service).await
     }
-}
-
-/// Refuses the response of a server that has ignored the request's data centre, and sent its own rows.
-pub(crate) fn check_datacenter(asked: &str, header: Option<&v1::ReadHeader>) -> Result<()> {
-    if asked.is_empty() || header.is_some_and(|header| header.datacenter == asked) {
-        return Ok(());
-    }
-    Err(Error::too_old("unsupported", "links"))
 }

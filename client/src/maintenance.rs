@@ -54,10 +54,6 @@ impl Maintenance {
     async fn set(&self, enable: bool, reason: &str) -> Result<v1::SetMaintenanceResponse> {
         let (node, target) = (self.node.clone(), Some(self.target.clone()));
         let request = v1::SetMaintenanceRequest { node, target, enable, reason: reason.to_owned() };
-        self.pool
-            .for_node(&self.node)
-            .call_numbered(request)
-            .await
-            .map_err(|error| error.lacking("the call for maintenance mode"))
+        self.pool.for_node(&self.node).call_numbered(request).await
     }
 }

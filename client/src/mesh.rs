@@ -11,8 +11,7 @@ use crate::{
 
 /// Sidecars, config entries and certificates. Config entries have the JSON form of Consul's `/v1/config`.
 ///
-/// Intentions, splits and discovery chains have typed methods. A server before 0.6.0 refuses them with the code
-/// `unimplemented`.
+/// Intentions, splits and discovery chains have typed methods.
 #[derive(Clone, Debug)]
 pub struct Mesh(Caller);
 
@@ -26,17 +25,7 @@ impl Mesh {
         &self,
         request: v1::RegisterSidecarRequest,
     ) -> Result<v1::RegisterSidecarResponse> {
-        let is_new =
-            |upstream: &v1::Upstream| !upstream.config_json.is_empty() || !upstream.datacenter.is_empty();
-        let has_new_fields = request.upstreams.iter().any(is_new);
-        let response: v1::RegisterSidecarResponse =
-            self.0.pool.for_node(&request.node).call(Kind::Write, request).await?;
-        if has_new_fields && response.upstreams.is_empty() {
-            let what =
-                "the server is older than 0.6.0, and has registered the upstreams without their settings";
-            return Err(crate::Error::Unknown(what.into()));
-        }
-        Ok(response)
+        self.0.pool.for_node(&request.node).call(Kind::Write, request).await
     }
 
     /// Stores a config entry, and returns the index of the request.

@@ -4,17 +4,14 @@
 use spine_proto::v1::{self, ObjectKind, object_content::Kind as Content};
 
 use crate::{
-    error::{Error, Kind, Refusal, Result},
+    error::{Error, Kind, Result},
     pool::Caller,
 };
 
-/// Refusal of a typed write by a server of 0.5.0, which sees a request without a kind.
-const NO_KIND_IN_0_5: &str = "kind: there is no such kind of objects";
-
 /// Policies, roles, tokens, auth methods, binding rules and prepared queries.
 ///
-/// [`read`](Self::read), [`write`](Self::write) and their kin take a [`TypedObject`], and need servers of 0.6.0
-/// or later. The other methods take every kind, in the JSON form of Consul's API.
+/// [`read`](Self::read), [`write`](Self::write) and their kin take a [`TypedObject`]. The other methods take every
+/// kind, in the JSON form of Consul's API.
 ///
 /// ```no_run
 /// # async fn example(client: spine_client::Client) -> spine_client::Result<()> {
@@ -73,12 +70,8 @@ impl Objects {
         expected_index: Option<u64>,
     ) -> Result<Option<WrittenObject<T>>> {
         let content = Some(v1::ObjectContent { kind: Some(object.into_content()) });
-        let done = self.put(v1::PutObjectRequest { content, expected_index, ..Default::default() }).await;
-        let v1::PutObjectResponse { object, changed, ignored_fields, .. } =
-            done.map_err(|error| match error {
-                Error::Refused(refusal) if refusal.message.contains(NO_KIND_IN_0_5) => untyped_server(),
-                other => other,
-            })?;
+        let done = self.put(v1::PutObjectRequest { content, expected_index, ..Default::default() }).await?;
+        let v1::PutObjectResponse { object, changed, ignored_fields, .. } = done;
         object.map(|object| Ok(WrittenObject { object: typed(object)?, changed, ignored_fields })).transpose()
     }
 
@@ -164,15 +157,6 @@ macro_rules! typed_objects {
 typed_objects!(Policy: AccessPolicy, Role: AccessRole, Token: AccessToken, PreparedQuery: PreparedQueryDefinition);
 
 fn typed<T: TypedObject>(object: v1::Object) -> Result<T> {
-    object.content.and_then(|content| content.kind).and_then(T::from_content).ok_or_else(untyped_server)
-}
-
-fn untyped_server() -> Error {
-    Error::Refused(Refusal {
-        code: "unsupported".to_owned(),
-        message: "the server is older than 0.6.0, and has objects only as JSON".to_owned(),
-        remedy: "upgrade the servers, or use `get`, `list` and `put`".to_owned(),
-        retry: false,
-        not_found: false,
-    })
+    let content = object.content.and_then(|content| content.kind).and_then(T::from_content);
+    content.ok_or_else(|| Error::Unknown("the server's response has no object of this type".into()))
 }

@@ -35,15 +35,13 @@ impl Queries {
         if request.consistency == 0 {
             request.consistency = self.0.consistency();
         }
-        let response = self.0.pool.call(Kind::Read, request).await;
-        Ok(response.map_err(|error| error.lacking("executing prepared queries"))?.execution)
+        Ok(self.0.pool.call(Kind::Read, request).await?.execution)
     }
 
     /// Reads the query that answers to a name, with the references of a template replaced. `None` if there is
     /// none.
     pub async fn explain(&self, name: &str) -> Result<Option<v1::ExplainedQuery>> {
         let request = v1::ExplainQueryRequest { name: name.to_owned(), consistency: self.0.consistency() };
-        let response = self.0.pool.call(Kind::Read, request).await;
-        Ok(response.map_err(|error| error.lacking("explaining prepared queries"))?.query)
+        Ok(self.0.pool.call(Kind::Read, request).await?.query)
     }
 }

@@ -1,7 +1,6 @@
 //! Short form of common registrations.
 
 mod proxy;
-pub(crate) mod strict;
 mod update;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -340,22 +339,5 @@ mod tests {
         ];
         let checks = v1::RegisterRequest::from(registration).checks;
         assert_eq!(checks.into_iter().filter_map(|check| check.kind).collect::<Vec<_>>(), expected);
-    }
-
-    #[test]
-    fn only_requests_with_fields_that_old_servers_ignore_are_strict() {
-        let web = || Registration::new("web", "10.0.0.1", 80).ttl_check(Duration::from_secs(1));
-        let sent = |registration: Registration| strict::guard(registration.into()).existing_checks();
-        assert_eq!(sent(web()), v1::ExistingChecks::Unspecified);
-        for new in [
-            web().mesh_native(),
-            web().tag_override(),
-            web().sidecar(Proxy::new()),
-            web().proxy_for("db", Proxy::new()),
-            web().alias_check("db"),
-        ] {
-            assert_eq!(sent(new.clone()), v1::ExistingChecks::ReplaceStrict);
-            assert_eq!(sent(new.keep_other_checks()), v1::ExistingChecks::KeepStrict);
-        }
     }
 }

@@ -43,8 +43,7 @@ impl Admin {
     async fn restore(&self, file: SnapshotFile) -> Result<()> {
         let pool = self.0.pool.within(self.0.pool.deadline().max(DEADLINE_MIN));
         // It isn't repeated by itself: the first attempt may still run, and undo writes after the second.
-        let restored = pool.call(Kind::Write, file).await;
-        restored.map(drop).map_err(|error| error.lacking("the call for restoring a snapshot"))
+        pool.call(Kind::Write, file).await.map(drop)
     }
 }
 

@@ -26,9 +26,8 @@
 //!
 //! The credential needs only the right to write the service. If it may not read the instance's node, the guard
 //! can't tell a successor from an earlier process that a restore has brought back, and waits until that one
-//! is removed. With such a credential and servers before 0.6, it doesn't notice a successor at all. Nor can it
-//! find a copy that a lost response has left on another node: it logs a warning, and the copy expires. A registration
-//! that names its node leaves no copy.
+//! is removed. Nor can it find a copy that a lost response has left on another node: it logs a warning, and the copy
+//! expires. A registration that names its node leaves no copy.
 
 mod instance;
 mod keeper;

@@ -39,7 +39,7 @@ pub enum TransactionOutcome {
 
 impl Client {
     /// Creates a transaction on nodes, instances, checks and keys. Its operations are executed in order, all of
-    /// them or none. A server before 0.6 refuses it as a whole.
+    /// them or none.
     ///
     /// ```no_run
     /// # async fn example(client: spine_client::Client, primary: spine_client::proto::Service)
@@ -97,8 +97,7 @@ impl Transaction {
             caller.pool.call(Kind::Read, request).await
         } else {
             caller.pool.call_numbered(request).await
-        };
-        let response = response.map_err(|error| error.lacking("transactions on the catalog"))?;
+        }?;
         Ok(if response.applied {
             TransactionOutcome::Applied { index: response.index, results: response.results }
         } else if response.lost_locks.is_empty() {

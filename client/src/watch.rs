@@ -113,8 +113,7 @@ impl WatchRequest {
     }
 
     /// Ends the watch with [`Error::Refused`](crate::Error::Refused) if the credential may read only a part of a
-    /// [`Topic::Keys`], or nothing of it. Otherwise the changes of such keys are left out silently. Servers before
-    /// 0.5 ignore this.
+    /// [`Topic::Keys`], or nothing of it. Otherwise the changes of such keys are left out silently.
     pub fn all_keys(mut self) -> Self {
         self.request.all_keys = true;
         self

@@ -65,7 +65,7 @@ impl tower::Service<Request<Body>> for Catalog {
     }
 }
 
-/// Refuses the feed as release 0.5.0 does.
+/// Refuses the feed, so that a resolver reads the catalog.
 #[derive(Clone)]
 struct NoFeed;
 
@@ -83,8 +83,8 @@ impl tower::Service<Request<Body>> for NoFeed {
     }
 
     fn call(&mut self, _: Request<Body>) -> Self::Future {
-        let mut status = Status::unimplemented("no such method");
-        status.metadata_mut().insert("spine-code", "unknown_method".parse().unwrap());
+        let mut status = Status::invalid_argument("the list is too large");
+        status.metadata_mut().insert("spine-code", "too_large".parse().unwrap());
         ready(Ok(status.into_http()))
     }
 }

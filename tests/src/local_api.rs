@@ -2,11 +2,18 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use spine_core::{Command, Dialect, Member, NodeName};
-use spine_registry::{Context, Registry, local::Local};
+use axum::{
+    extract::Request,
+    middleware::{self, Next},
+};
+use spine_core::{Command, Dialect, Member, NodeName, Rejection};
+use spine_registry::{Context, Error, Registry, local::Local};
 use tokio::{net::TcpListener, runtime::Runtime};
-use tonic::transport::{Server, server::TcpIncoming};
-use tower::util::MapRequestLayer;
+use tonic::{
+    Status,
+    service::Routes,
+    transport::{Server, server::TcpIncoming},
+};
 
 use crate::spine_process::free_address;
 
@@ -34,7 +41,7 @@ impl LocalApi {
         Self::start(registry, address, true)
     }
 
-    /// The same without the feed, as release 0.5.0.
+    /// The same, but the feed refuses each list as too large.
     pub fn serve_without_feed(registry: Arc<dyn Registry>, address: SocketAddr) -> Self {
         Self::start(registry, address, false)
     }
@@ -51,14 +58,15 @@ impl LocalApi {
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("it belongs to this runtime now");
             let routes = spine_native::services(registry, spine_native::Settings::default());
-            let hide_feed = move |mut request: http::Request<tonic::body::Body>| {
-                if !has_feed && request.uri().path().starts_with("/spine.v1.Feed/") {
-                    *request.uri_mut() = http::Uri::from_static("/spine.v1.Unknown/Follow");
+            let refuse_feed = move |request: Request, next: Next| async move {
+                if !has_feed && request.uri().path() == spine_native::feed::FOLLOW {
+                    let refusal = Rejection::TooLarge { what: "list".into(), size: 1, limit: 0 };
+                    return Status::from(Error::Refused(refusal)).into_http();
                 }
-                request
+                next.run(request).await
             };
+            let routes = Routes::from(routes.into_axum_router().layer(middleware::from_fn(refuse_feed)));
             Server::builder()
-                .layer(MapRequestLayer::new(hide_feed))
                 .max_concurrent_streams(STREAMS_MAX)
                 .add_routes(routes)
                 .serve_with_incoming(TcpIncoming::from(listener))

@@ -105,12 +105,6 @@ impl<T: Message + 'static> ResumedStream<T> {
         self.rotation.pause_for(pause);
     }
 
-    /// Goes on with the next server, and keeps this one for other calls.
-    pub(crate) fn skip_server(&mut self) {
-        self.open = None;
-        self.rotation.advance();
-    }
-
     async fn receive<R>(
         &mut self,
         until: Option<Instant>,

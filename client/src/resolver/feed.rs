@@ -1,5 +1,5 @@
-//! Keeps a service's instances up to date with the [feed](crate::feed). With a server before 0.6 a
-//! [watch](super::follow) does, until a server has the feed.
+//! Keeps a service's instances up to date with the [feed](crate::feed). A [watch](super::follow) does that
+//! for the copy of a link, for a huge instance, and for a stale client without a leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Client,
     error::{Error, Result},
-    feed::{Feed, FeedEvent, InstanceChange, lacks_feed},
+    feed::{Feed, FeedEvent, InstanceChange},
     limits::INSTANCES_MAX,
     pool::jittered,
 };
@@ -55,7 +55,7 @@ impl Source {
             // It is the name of this data centre.
             wanted.link.clear();
         }
-        let starting = client.feed().service(&wanted.service).with_fallback().start();
+        let starting = client.feed().service(&wanted.service).start();
         let is_stale = client.kv.caller().consistency == v1::Consistency::Stale;
         let started =
             if is_stale { timeout(STALE_START_MAX, starting).await.ok() } else { Some(starting.await) };
@@ -110,7 +110,7 @@ impl Source {
 
 /// Returns true if the feed can't do what a read and a watch can. A read cuts the checks of a huge instance.
 fn needs_watch(error: &Error) -> bool {
-    lacks_feed(error) || matches!(error, Error::Refused(refusal) if refusal.code == "too_large")
+    matches!(error, Error::Refused(refusal) if refusal.code == "too_large")
 }
 
 async fn await_feed(client: &Client, service: &str, mut retry: Duration) -> Feed {

@@ -1,4 +1,4 @@
-//! Keeps a service's instances up to date at servers before 0.6, and in the copy of a link: one complete read, then a watch, and a new read
+//! Keeps a service's instances up to date where the feed can't: one complete read, then a watch, and a new read
 //! when the watch can't continue.
 
 use std::{sync::Arc, time::Duration};

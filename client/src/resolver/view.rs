@@ -1,5 +1,5 @@
 //! View of a service, built from one complete read and updated by events. It determines which instances may
-//! get requests. Pure. Only servers before 0.6 need it.
+//! get requests. Pure. Only a resolver without the feed needs it.
 //!
 //! The health of an instance is the worst status of its own checks and of its node's checks, so the view also
 //! contains the nodes of the instances. An event that adds an instance doesn't contain its node. If that node

@@ -154,7 +154,7 @@ impl Instance {
                 Err(error) => return Err(error),
             }
         }
-        // Agents and servers before 0.6 take no such transaction. A guard that registers between these two
+        // Agents take no such transaction. A guard that registers between these two
         // calls does so again at its next report. A repeated deregistration would widen that gap.
         if self.drain(node).await? {
             let target = Some(Target::Instance(self.service.id.clone()));

@@ -58,8 +58,8 @@ struct Sidecar {
     /// server]
     #[arg(long)]
     node: Option<String>,
-    /// HTTP address of this host's agent, which is asked for the node if --addr names servers or an agent
-    /// before 0.6 [default: 127.0.0.1:8500, unless --addr is given]
+    /// HTTP address of this host's agent, which is asked for the node if --addr names servers
+    /// [default: 127.0.0.1:8500, unless --addr is given]
     #[arg(long, env = "SPINE_AGENT_ADDR", value_name = "HOST:PORT")]
     agent_addr: Option<agent::AgentAddress>,
     /// Port for other proxies [default: the registered one, or the first free one from 21000]

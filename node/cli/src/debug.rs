@@ -29,8 +29,6 @@ use super::{
 const PART_BYTES_MAX: usize = 4 << 20;
 /// Limit of servers in a bundle. No cluster has more.
 const SERVERS_MAX: usize = 64;
-/// Beginning of the only sign that servers before release 0.6.0 give of a log that is left out.
-const LOG_LEFT_OUT: &str = "The log is left out.";
 
 /// Collect data for a bug report in a file: the members, the findings of `spine doctor`, and for each server
 /// its metrics, configuration, newest log lines, threads and the number of rows in its tables. It contains no
@@ -75,7 +73,7 @@ impl Debug {
             responses.len(),
             bytes.len()
         )?;
-        let without_log = responses.iter().flatten().filter(|response| lacks_log(response));
+        let without_log = responses.iter().flatten().filter(|response| response.log_left_out);
         let names: Vec<_> = without_log.map(|response| folder(&response.name)).collect();
         if !names.is_empty() {
             writeln!(
@@ -92,10 +90,6 @@ impl Debug {
         server.answer.as_ref().map_err(Clone::clone)?;
         self.connection.member(client, &server.member.name, &server.address).debug().await
     }
-}
-
-fn lacks_log(response: &v1::DebugResponse) -> bool {
-    response.log_left_out || matches!(&response.log[..], [line] if line.starts_with(LOG_LEFT_OUT))
 }
 
 /// A file in the bundle.

@@ -5,10 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use spine_client::{
-    CheckScope, Client, Error,
-    proto::{self as v1, deregister_request},
-};
+use spine_client::{CheckScope, Client, Error, proto as v1};
 use spine_core::CheckId;
 use spine_registry::maintenance;
 
@@ -260,65 +257,17 @@ impl Maintenance {
             Some(id) => client.catalog.maintenance(Some(&self.node), id),
             None => client.catalog.node_maintenance(Some(&self.node)),
         };
-        let result = if enable { call.begin(&self.reason).await } else { call.end().await };
-        match result {
-            Err(Error::Refused(refusal)) if refusal.code == "unknown_method" => {
-                self.set_as_check(client, enable).await
-            }
-            result => result,
-        }
-    }
-
-    /// The same for a server before 0.6, which has no call for it.
-    async fn set_as_check(&self, client: &Client, enable: bool) -> Result<v1::SetMaintenanceResponse, Error> {
-        if enable {
-            let v1::RegisterResponse { index, node, changed, .. } =
-                client.catalog.register(self.registration()).await?;
-            return Ok(v1::SetMaintenanceResponse { index, node, changed });
-        }
-        let target = Some(deregister_request::Target::Check(self.check_id()));
-        let request = v1::DeregisterRequest { node: self.node.clone(), target };
-        let removed = client.catalog.deregister_with(request).await?;
-        Ok(v1::SetMaintenanceResponse {
-            index: removed.index,
-            node: self.node.clone(),
-            changed: removed.found,
-        })
+        if enable { call.begin(&self.reason).await } else { call.end().await }
     }
 
     fn absent(&self) -> Failure {
         Failure::NotFound(format!("{} isn't in maintenance", self.subject()))
     }
 
-    fn check_id(&self) -> String {
-        match &self.instance {
-            Some(id) => format!("{}{id}", CheckId::MAINTENANCE_PREFIX),
-            None => CheckId::NODE_MAINTENANCE.to_owned(),
-        }
-    }
-
     fn subject(&self) -> String {
         match &self.instance {
             Some(id) => format!("{id} on {}", self.node),
             None => format!("node {}", self.node),
-        }
-    }
-
-    fn registration(&self) -> v1::RegisterRequest {
-        let name = if self.instance.is_some() { "Service Maintenance Mode" } else { "Node Maintenance Mode" };
-        let check = v1::CheckDefinition {
-            id: self.check_id(),
-            name: name.to_owned(),
-            notes: self.reason.clone(),
-            instance: self.instance.clone().unwrap_or_default(),
-            status: v1::Status::Critical.into(),
-            ..v1::CheckDefinition::default()
-        };
-        v1::RegisterRequest {
-            node: self.node.clone(),
-            checks: vec![check],
-            existing_checks: v1::ExistingChecks::Overwrite.into(),
-            ..v1::RegisterRequest::default()
         }
     }
 }

@@ -111,7 +111,7 @@ async fn holders(client: &Client) -> Result<Vec<(ItemId, Holder)>, Error> {
             add(kind, &[Link::named(&bind_name)], Holder::BindingRule(id.clone()));
         }
     }
-    // A cluster of release 0.4.0 has no invitations.
+    // A credential that may write policies needn't be one that may read invitations.
     let invitations = client.identities().invitations().await.unwrap_or_default();
     for invitation in invitations.iter().filter(|it| crate::invite::is_open(it)) {
         let links: Vec<_> = invitation.policies.iter().map(|name| Link::named(name)).collect();

@@ -186,7 +186,6 @@ fn config_entry(kind: ConfigKind, mut fields: Map<String, Value>) -> Result<(Ite
     fields.insert("Kind".to_owned(), kind.as_str().into());
     let json = Value::Object(fields).to_string();
     let entry = config_entry::decode(json.as_bytes()).map_err(|error| error.to_string())?;
-    // A server before 0.6.0 converts no values.
     let json = config_entry::encode(&entry);
     let update = ConfigUpdate { change: ConfigChange::Set(entry.clone()), guard: Guard::Always };
     Command::ConfigEntry(Box::new(update)).check().map_err(|rejection| rejection.to_string())?;

@@ -1,10 +1,8 @@
-//! Node of this host, from the agent's HTTP port. That is needed only if the command's calls don't reach an agent
-//! that knows it: the agent is of release 0.5.0 or earlier, or `--addr` names servers.
+//! Node of this host, from the agent's HTTP port. That is needed only if `--addr` names servers.
 
 use std::str::FromStr;
 
 use reqwest::{Response, StatusCode, Url};
-use serde_json::Value;
 use spine_server::config::{HostPort, defaults};
 
 use crate::{Connection, connection::ADDR_DEFAULT, exit::Failure};
@@ -69,7 +67,7 @@ async fn ask(agent: &Url, token: &str, id: &str, connection: &Connection) -> req
         url.path_segments_mut().expect("an HTTP URL has a path").extend(path);
         client.get(url).header("x-consul-token", token).send()
     };
-    let Some(node) = host_of(get(&["self"]).await?).await else {
+    let Some(node) = host_of(&get(&["self"]).await?) else {
         return Ok(None);
     };
     let is_elsewhere = get(&["service", id]).await?.status() == StatusCode::NOT_FOUND;
@@ -77,11 +75,6 @@ async fn ask(agent: &Url, token: &str, id: &str, connection: &Connection) -> req
 }
 
 /// Node in the response to `agent/self`. `None` if a server has answered.
-async fn host_of(response: Response) -> Option<String> {
-    if let Some(host) = response.headers().get(HOST) {
-        return host.to_str().ok().map(str::to_owned);
-    }
-    let body: Value = serde_json::from_slice(&response.bytes().await.ok()?).ok()?;
-    let config = Some(&body["Config"]).filter(|config| config["Server"] == false)?;
-    config["NodeName"].as_str().map(str::to_owned)
+fn host_of(response: &Response) -> Option<String> {
+    response.headers().get(HOST)?.to_str().ok().map(str::to_owned)
 }

@@ -107,11 +107,7 @@ impl MemberClient {
     async fn relay(&self, question: Question) -> Result<Answer, Error> {
         let lacking = || Error::Config("no server passes the question on".into());
         let request = v1::AskServerRequest { server: self.name.clone(), question: Some(question) };
-        match self.relay.as_ref().ok_or_else(lacking)?.members.ask_server(request).await {
-            Ok(response) => response.answer.ok_or_else(lacking),
-            Err(Error::Refused(refusal)) if refusal.code == "unknown_method" => Err(lacking()),
-            Err(error) => Err(error),
-        }
+        self.relay.as_ref().ok_or_else(lacking)?.members.ask_server(request).await?.answer.ok_or_else(lacking)
     }
 }
 

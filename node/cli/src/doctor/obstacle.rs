@@ -48,13 +48,7 @@ impl Obstacle {
     /// of its cluster, or catches up with a leader, has lost no quorum.
     pub(super) fn reports_no_quorum(&self) -> bool {
         let (Cause::Starting, Error::Unreachable(reason)) = (self.cause, &self.error) else { return false };
-        match reason.status().and_then(|status| status.metadata().get(LACKS_QUORUM)) {
-            Some(lacks_quorum) => lacks_quorum == "true",
-            // Servers before release 0.6.0 say it only in words.
-            None => ["waiting to be recognized", "no leader is known"]
-                .iter()
-                .any(|words| reason.to_string().contains(words)),
-        }
+        reason.status().and_then(|status| status.metadata().get(LACKS_QUORUM)).is_some_and(|it| it == "true")
     }
 }
 

@@ -110,7 +110,7 @@ pub(super) async fn what_stops(client: &Client, from: &AccessSettings, to: &Acce
 /// Their copies stay readable by their own rules.
 async fn importers(client: &Client) -> Result<Vec<String>, Error> {
     let identities = match client.identities().list().await {
-        // The servers are of a release that has no links.
+        // A registry that serves no identities has no links.
         Err(Error::Refused(refusal)) if refusal.code == "unknown_method" => Vec::new(),
         listed => listed?,
     };

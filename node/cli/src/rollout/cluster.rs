@@ -11,7 +11,7 @@ use std::{
 };
 
 use spine_client::{Client, Error, proto as v1};
-use spine_core::{CheckId, Feature, Ttl};
+use spine_core::{CheckId, Ttl};
 use spine_model::config_entry::edit::{Resolver, Splitter};
 use spine_replica::world::clock::{Clock, OsClock};
 use tokio::time::{Instant, sleep, timeout};
@@ -212,18 +212,6 @@ impl Cluster {
         }
         if self.is_in_mesh && !self.sees_proxies {
             warnings.push("no step waits for the proxies, because the credential may not read `mesh` and the servers' nodes".into());
-        }
-        if self
-            .client
-            .admin
-            .upgrade_status()
-            .await
-            .is_ok_and(|it| it.rules < Feature::MeshSettingsApply.level())
-        {
-            warnings.push(
-                "Rust clients ignore the shares while they use a server before 0.6; see spine upgrade status"
-                    .into(),
-            );
         }
         for (version, filter) in &self.filters {
             let own = entries::subset(version).filter;

@@ -67,8 +67,8 @@ impl Placement<'_> {
         servers.map(warning).collect()
     }
 
-    /// An agent before 0.6 is on this machine, and its server may not be. A server on another machine may have
-    /// the loopback address. So both addresses count.
+    /// A tunnel on this machine may lead to a server elsewhere, and a server on another machine may have the
+    /// loopback address. So both addresses count.
     async fn foreign_address(&self, client: &Client, published: Option<String>) -> Option<String> {
         let mut is_near = false;
         for server in client.servers() {
@@ -81,7 +81,7 @@ impl Placement<'_> {
         let remedy = if client.host().is_some() {
             "if it has a sidecar there, deregister that and register again"
         } else {
-            "give --address, or send the command to an agent of 0.6 or later on this host"
+            "give --address, or send the command to an agent on this host"
         };
         (!is_near).then(|| {
             format!(

@@ -110,9 +110,13 @@ pub(crate) async fn has_sidecars(client: &Client, service: &str) -> Option<bool>
 
 /// Note about the callers that a split doesn't reach.
 pub(crate) fn unsteered(steers_lookups: bool) -> String {
-    let clients = if steers_lookups { "before 0.6" } else { "without --lookups" };
+    let callers = if steers_lookups {
+        "DNS and Consul's API"
+    } else {
+        "DNS, Consul's API and Spine's clients without --lookups"
+    };
     format!(
-        "DNS, Consul's API and Spine's clients {clients} ignore the shares; steer their callers by weights, with \
+        "{callers} ignore the shares; steer their callers by weights, with \
          `spine service update`"
     )
 }

@@ -8,39 +8,18 @@ use spine_client::{
     Batch, Topic,
     proto::{self as v1, deregister_request::Target, event::Change},
 };
-use spine_core::access::{NamePattern, Need};
+use spine_core::access::Need;
 
 use super::Spine;
 use crate::{
-    Error, Result,
-    keys::PROBE,
+    Result,
     services::{CHECK_NAME, Catalog, Hint, Instance},
 };
 
 #[async_trait]
 impl Catalog for Spine {
-    async fn check_reads(&self, needs: &[Need]) -> Result<()> {
-        if self.client.admin.check_mirror_rights().await? {
-            return Ok(());
-        }
-        // A server of release 0.4.0 checks rights only for single names.
-        let status = self.client.governance.status().await?;
-        if status.mode() != v1::GovernanceMode::All || status.dry_run {
-            return Ok(());
-        }
-        for need in needs {
-            let name = match &need.names {
-                NamePattern::Exact(name) => name.clone(),
-                NamePattern::Prefix(_) | NamePattern::Range(_) => PROBE.into(),
-            };
-            let answer = self.client.governance.explain("read", need.resource.as_str(), name).await?;
-            if !answer.allowed {
-                return Err(Error::Conflict(format!(
-                    "the credential for Spine may not {need}; give it that right, or add --no-services"
-                )));
-            }
-        }
-        Ok(())
+    async fn check_reads(&self, _: &[Need]) -> Result<()> {
+        Ok(self.client.admin.check_mirror_rights().await?)
     }
 
     async fn services(&self) -> Result<Vec<String>> {

@@ -4,18 +4,17 @@ use std::fmt::Debug;
 
 use serde_json::json;
 use spine_client::{
-    Client, Error, TypedObject,
+    Client, TypedObject,
     proto::{
         self as v1, AccessPolicy, AccessRole, AccessToken, ObjectKind, PreparedQueryDefinition,
         object_content::Kind as Content,
-        objects_server::{Objects, ObjectsServer},
     },
 };
 use spine_native::{Settings, services};
 use spine_registry::limits::BODY_BYTES_MAX;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Request, Response, Status, service::Routes, transport::Server};
+use tonic::{service::Routes, transport::Server};
 
 use super::{MANAGER, NOW, client_of, governed, refusal, request, start};
 
@@ -181,54 +180,4 @@ async fn a_typed_write_with_an_unclear_meaning_is_refused() {
     let content = Some(v1::ObjectContent { kind: Some(Content::Policy(policy("p", ""))) });
     let both = v1::PutObjectRequest { content, ..request(ObjectKind::Policy, &json!({ "Name": "q" })) };
     assert!(refusal(objects.put(both).await).contains("only one"));
-}
-
-/// Server that drops the typed form, as one of 0.5.0 drops unknown fields, and asks another for the rest.
-struct Untyped(spine_client::Objects);
-
-#[tonic::async_trait]
-impl Objects for Untyped {
-    async fn list_objects(
-        &self,
-        _: Request<v1::ListObjectsRequest>,
-    ) -> Result<Response<v1::ListObjectsResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn get_object(
-        &self,
-        request: Request<v1::GetObjectRequest>,
-    ) -> Result<Response<v1::GetObjectResponse>, Status> {
-        let request = request.into_inner();
-        let object = self.0.get(request.kind(), request.name).await.unwrap();
-        Ok(Response::new(v1::GetObjectResponse {
-            object: object.map(|it| v1::Object { content: None, ..it }),
-        }))
-    }
-
-    async fn put_object(
-        &self,
-        request: Request<v1::PutObjectRequest>,
-    ) -> Result<Response<v1::PutObjectResponse>, Status> {
-        let done = self.0.put(v1::PutObjectRequest { content: None, ..request.into_inner() }).await;
-        done.map(Response::new).map_err(|error| Status::invalid_argument(error.to_string()))
-    }
-
-    async fn delete_object(
-        &self,
-        _: Request<v1::DeleteObjectRequest>,
-    ) -> Result<Response<v1::DeleteObjectResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-}
-
-#[tokio::test]
-async fn a_server_without_the_typed_form_is_named_and_writes_nothing() {
-    let (_, client) = start().await;
-    let address = serve(Routes::new(ObjectsServer::new(Untyped(client.objects())))).await;
-    let old = client_of(&address, MANAGER).objects();
-    let is_unsupported = |error| matches!(error, Error::Refused(refusal) if refusal.code == "unsupported");
-    assert!(is_unsupported(old.write(policy("p", "")).await.unwrap_err()));
-    assert!(is_unsupported(old.read::<AccessPolicy>("global-management").await.unwrap_err()));
-    assert_eq!(client.objects().read::<AccessPolicy>("p").await.unwrap(), None);
 }

@@ -1,4 +1,4 @@
-//! Feeds, and resolvers with and without one: at servers that hang, lack a leader, or are older than the feed.
+//! Feeds, and resolvers with and without one: at servers that hang, lack a leader, or find a list too large for the feed.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -124,33 +124,21 @@ async fn only_a_stale_client_takes_lists_from_a_server_without_a_leader() {
     assert_eq!((ids(&stale), stale.problem()), (own.into(), Some(Error::NoLeader)));
 }
 
-#[tokio::test]
-async fn a_feed_passes_over_old_servers() {
-    let registry = local("").await;
-    let old = LocalApi::serve_without_feed(registry.clone(), free_address());
-    let new = LocalApi::serve(registry);
-    let mixed = client(&[old.address(), new.address()]);
-    mixed.catalog.register(instance("photo", 80)).await.unwrap();
-    assert_eq!(ids(&mixed.feed().service("photo").start().await.unwrap()), "photo-80");
-    let error = client(&[old.address()]).feed().service("photo").start().await.unwrap_err();
-    assert!(matches!(&error, Error::Refused(refusal) if refusal.code == "unknown_method"), "{error}");
-}
-
 async fn until_ports(resolver: &Resolver, ports: &[u32]) {
     let has_them = async || resolver.targets().iter().map(|target| target.port).eq(ports.iter().copied());
     until_true(&format!("the targets are {ports:?}"), SOON, has_them).await;
 }
 
 #[tokio::test]
-async fn a_resolver_goes_on_when_only_an_old_server_is_left() {
+async fn a_resolver_goes_on_with_a_watch_when_the_feed_refuses_its_list() {
     let registry = local("").await;
-    let new = LocalApi::serve(registry.clone());
-    // The old server starts later, so that the resolver begins with the feed.
+    let with_feed = LocalApi::serve(registry.clone());
+    // The server that refuses starts later, so that the resolver begins with the feed.
     let later = free_address();
-    let resolver = client(&[new.address(), later]).resolver("photo").start().await.unwrap();
-    let old = LocalApi::serve_without_feed(registry, later);
-    drop(new);
-    let writer = client(&[old.address()]).catalog;
+    let resolver = client(&[with_feed.address(), later]).resolver("photo").start().await.unwrap();
+    let without_feed = LocalApi::serve_without_feed(registry, later);
+    drop(with_feed);
+    let writer = client(&[without_feed.address()]).catalog;
     writer.register(instance("photo", 80)).await.unwrap();
     until_ports(&resolver, &[80]).await;
     writer.register(instance("photo", 81)).await.unwrap();
@@ -189,27 +177,27 @@ async fn change(client: &Client, rng: &mut StdRng) {
 #[tokio::test]
 async fn changed_lists_equal_new_ones_and_resolvers_agree_with_and_without_the_feed() {
     let registry = local("").await;
-    let new = LocalApi::serve(registry.clone());
-    let old = LocalApi::serve_without_feed(registry, free_address());
-    let (new, old) = (client(&[new.address()]), client(&[old.address()]));
+    let with_feed = LocalApi::serve(registry.clone());
+    let without_feed = LocalApi::serve_without_feed(registry, free_address());
+    let (with_feed, without_feed) = (client(&[with_feed.address()]), client(&[without_feed.address()]));
     let resolver =
         |client: &Client| client.resolver("photo").version("1").tag("blue").include_warning().start();
-    let running = [resolver(&new).await.unwrap(), resolver(&old).await.unwrap()];
-    let mut feed = new.feed().service("photo").start().await.unwrap();
+    let running = [resolver(&with_feed).await.unwrap(), resolver(&without_feed).await.unwrap()];
+    let mut feed = with_feed.feed().service("photo").start().await.unwrap();
     let mut rng = StdRng::seed_from_u64(1);
     let mut targets_seen = 0;
     for round in 0..20 {
         for _ in 0..rng.random_range(1..6) {
-            change(&new, &mut rng).await;
+            change(&with_feed, &mut rng).await;
         }
-        let read = resolver(&old).await.unwrap();
+        let read = resolver(&without_feed).await.unwrap();
         targets_seen += read.targets().len();
         let agrees = |it: &Resolver| it.targets() == read.targets() && it.registered() == read.registered();
         for (resolver, source) in running.iter().zip(["feed", "watch"]) {
             let what = format!("in round {round} the {source} gives {:?}", read.targets());
             until_true(&what, SOON, async || agrees(resolver)).await;
         }
-        let listed = new.catalog.instances("photo").await.unwrap();
+        let listed = with_feed.catalog.instances("photo").await.unwrap();
         let following = async {
             while !feed.instances("photo").map(|it| &**it).eq(&listed) {
                 feed.next().await.unwrap();

@@ -23,7 +23,6 @@ mod lock_repeats;
 mod maintenance;
 mod mesh;
 mod numbered;
-mod old_server;
 mod overview;
 mod past_revisions;
 mod queries;
