@@ -18,7 +18,7 @@ pub(super) struct Catalog {
     pub(super) checks: BTreeMap<CheckId, Arc<Check>>,
     /// Rows that were removed on purpose. `None` below feature level 8.
     pub(super) removed: Option<Removed>,
-    /// False if rows may be missing here: the server is of release 0.4.0, or newer than this agent.
+    /// False if rows may be missing here: none were read yet, or the server is newer than this agent.
     pub(super) is_complete: bool,
 }
 
@@ -50,7 +50,7 @@ impl Catalog {
         (expected == Some(digest(after.instances.values(), after.checks.values()))).then_some(after)
     }
 
-    /// A server of release 0.4.0 lists only the checks that the agent has to run.
+    /// Catalog with these checks alone.
     pub(super) fn of_checks(rows: Vec<Value>) -> Self {
         let checks = decoded::<Check>(rows).map(|row| (row.definition.id.clone(), row));
         Self { checks: checks.collect(), ..Self::default() }

@@ -147,7 +147,7 @@ impl Host {
         let inquiry = Inquiry::attach(&mut request, hash, vec![Right::Agent]);
         let outcome = self.call_as(token, request).await;
         if let Ok(answer) = &outcome {
-            self.learn_rights(&inquiry, answer, vec![Right::Agent]);
+            self.learn_rights(&inquiry, answer);
         }
         match outcome {
             Ok(answer) if answer.status.is_success() => None,
@@ -161,7 +161,7 @@ impl Host {
     /// Removes the host's node with everything on it. After that the agent registers nothing.
     pub(super) async fn remove_node(&self, token: Option<&Token>) -> Result<Answer, NoAnswer> {
         // This read needs the same right. A stranger must not get the locks, for which everything else waits.
-        let allowed = self.call_as(token, ServerRequest::own(Method::GET, path::CHECKS, "")).await?;
+        let allowed = self.call_as(token, ServerRequest::own(Method::GET, path::STATE, "")).await?;
         if !allowed.status.is_success() {
             return Ok(allowed);
         }

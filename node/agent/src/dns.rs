@@ -40,7 +40,7 @@ use self::{
 use super::{
     host::{Host, Waiting},
     listen::{accept, bind},
-    options::{DNS_PORT, DnsSettings},
+    options::DnsSettings,
     servers::{Lane, ServerRequest},
     tokens::TokenKind,
 };
@@ -65,10 +65,8 @@ pub(super) type QuestionKey = (Transport, Box<[u8]>);
 pub(super) struct DnsRelay {
     host: Arc<Host>,
     local: LocalDns,
-    /// DNS ports of the servers. They are asked if the options name them, or if the servers are of release
-    /// 0.4.0.
-    ports: Forwarders,
-    prefers_ports: bool,
+    /// DNS ports of the servers, if the options name them.
+    ports: Option<Forwarders>,
     recursors: Option<Forwarders>,
     /// Domains that never go to the recursors.
     domains: Vec<String>,
@@ -99,13 +97,10 @@ impl DnsPorts {
 impl DnsRelay {
     pub(super) fn new(host: Arc<Host>, settings: DnsSettings, rng: &dyn Rng) -> Self {
         let net = &host.servers.dialer.net;
-        let known = if settings.may_guess_servers { host.servers.addresses() } else { Vec::new() };
-        let joined = || known.iter().map(|it| HostPort::new(&it.at.host, DNS_PORT)).collect();
         let recursors = Some(settings.recursors).filter(|recursors| !recursors.is_empty());
         Self {
             local: LocalDns::new(&host, rng.bits()),
-            prefers_ports: settings.servers.is_some(),
-            ports: Forwarders::new(net.clone(), settings.servers.unwrap_or_else(joined)),
+            ports: settings.servers.map(|servers| Forwarders::new(net.clone(), servers)),
             recursors: recursors.map(|recursors| Forwarders::new(net.clone(), recursors)),
             domains: settings.domains,
             questions: Arc::new(Semaphore::new(AGENT_DNS_QUESTIONS_MAX)),
@@ -266,8 +261,8 @@ impl DnsRelay {
     }
 
     async fn ask_servers(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
-        if self.prefers_ports {
-            return self.ports.ask(transport, question).await;
+        if let Some(ports) = &self.ports {
+            return ports.ask(transport, question).await;
         }
         let target = match transport {
             Transport::Udp => format!("{}?transport=udp", path::DNS),
@@ -279,22 +274,17 @@ impl DnsRelay {
         if self.host.keeps_copies && self.local.lacks_profile() {
             request.headers.insert(DNS_PROFILE, HeaderValue::from_static("true"));
         }
-        match self.host.call_as(token.as_ref(), request).await {
-            Ok(answer) if answer.status.is_success() => {
-                if let Some(profile) = answer.headers.get(DNS_PROFILE) {
-                    self.local.learn(&self.host, profile);
-                }
-                return Some(answer.body.into());
-            }
-            Ok(answer) if answer.is_unknown_route() => {}
-            Ok(answer) if !answer.verdict().is_transient() => {
+        let answer = self.host.call_as(token.as_ref(), request).await.ok()?;
+        if !answer.status.is_success() {
+            if !answer.verdict().is_transient() {
                 self.refusal.lock().because("the servers refuse this agent's DNS questions", answer.text());
             }
-            // Only servers of release 0.4.0 name no members, and their DNS doesn't depend on HTTP.
-            Ok(_) | Err(_) if self.host.servers.members.borrow().is_empty() => {}
-            Ok(_) | Err(_) => return None,
+            return None;
         }
-        self.ports.ask(transport, question).await
+        if let Some(profile) = answer.headers.get(DNS_PROFILE) {
+            self.local.learn(&self.host, profile);
+        }
+        Some(answer.body.into())
     }
 }
 

@@ -17,19 +17,15 @@ mod unread;
 use std::{
     convert::Infallible,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
 };
 
 use axum::body::Body;
-use http::{HeaderMap, HeaderName, Request, Response, header::USER_AGENT};
+use http::{HeaderName, Request, Response};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
 use spine_net::Accepted;
-use spine_proto::v1::{self, members_client::MembersClient};
 use spine_registry::{Error, fair::Client};
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
@@ -64,11 +60,8 @@ use crate::limits::{AGENT_GRPC_CONNECTIONS_MAX, AGENT_GRPC_READ_BYTES_MAX, AGENT
 const HOST: HeaderName = HeaderName::from_static(spine_native::HOST);
 /// Metadata of every response if the agent reaches the servers by TLS. A client without TLS must not try them itself.
 const SERVERS_TLS: HeaderName = HeaderName::from_static("spine-servers-tls");
-/// Metadata of a server's response: the address of the leader.
-const LEADER: HeaderName = HeaderName::from_static("spine-leader");
 const REGISTER: &str = "/spine.v1.Catalog/Register";
 const DEREGISTER: &str = "/spine.v1.Catalog/Deregister";
-const LIST_MEMBERS: &str = "/spine.v1.Members/ListMembers";
 /// Bytes of a stream that wait for the client's window.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
@@ -123,7 +116,6 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, calls: Arc<HostCalls>) {
             calls: calls.clone(),
             permit: permit.clone(),
             room: room.clone(),
-            has_called_host: AtomicBool::new(false),
         });
         connections
             .spawn(supervise(permit, unsent.clone(), peer, move |backlog| connection.serve(stream, backlog)));
@@ -137,8 +129,6 @@ struct Connection {
     permit: Arc<ConnectionPermit>,
     /// Permits for the bytes of the messages that the agent reads. All connections share them.
     room: Arc<Semaphore>,
-    /// True once the agent has answered a call itself.
-    has_called_host: AtomicBool,
 }
 
 impl Connection {
@@ -180,7 +170,6 @@ impl Connection {
         if let Err(refusal) = self.permit.admit(&Client::Local, class.priority).result {
             return refusal.grpc_response();
         }
-        let would_stray = would_stray(request.headers());
         let mut response = match request.uri().path() {
             REGISTER => self.handle(request, Call::register).await,
             DEREGISTER => self.handle(request, Call::deregister).await,
@@ -188,10 +177,6 @@ impl Connection {
             "/spine.v1.Maintenance/SetMaintenance" => self.handle(request, Call::set_maintenance).await,
             "/spine.v1.Health/UpdateCheck" => self.handle(request, Call::update_check).await,
             "/spine.v1.Mesh/RegisterSidecar" => self.handle(request, Call::register_sidecar).await,
-            LIST_MEMBERS if would_stray && self.has_called_host.load(Ordering::Relaxed) => {
-                let agent = request.uri().authority().map_or_default(ToString::to_string);
-                self.handle(request, |call, message| members_behind(agent, call, message)).await
-            }
             "/spine.v1.Queries/ExecuteQuery" => {
                 request.headers_mut().insert(HOST, self.calls.host.name_header());
                 self.relay.pass(request.map(Body::new)).await
@@ -200,9 +185,6 @@ impl Connection {
         };
         if class.effect.may_change_lookups() {
             self.calls.host.servers.copies.table().record_write(Instant::now());
-        }
-        if would_stray {
-            response.headers_mut().remove(LEADER);
         }
         response.headers_mut().insert(HOST, self.calls.host.name_header());
         if self.calls.host.servers.use_tls() {
@@ -238,13 +220,9 @@ impl Connection {
                 handling.await
             });
             let stopping = |_| Err(Error::Unknown("the agent is stopping".into()).into());
-            let late = || match head.uri.path() {
-                LIST_MEMBERS => Error::Deadline("the agent waited for a server".into()),
-                _ => Error::Unknown("the agent had not finished the call by its deadline".into()),
-            };
+            let late = || Error::Unknown("the agent had not finished the call by its deadline".into());
             let handled = deadline.limit(handled).await.unwrap_or_else(|| Ok(Err(late().into())));
             if let Some(result) = handled.unwrap_or_else(stopping).transpose() {
-                self.has_called_host.store(true, Ordering::Relaxed);
                 return result.map_or_else(Status::into_http, message::response);
             }
         } else {
@@ -259,24 +237,4 @@ impl Connection {
         }
         response
     }
-}
-
-/// True for the Rust client before release 0.6.0, which doesn't name itself. It knows no agents: if it follows
-/// the members, it goes to one of them for its writes or after any failure, and stays there. That server would
-/// look for the host's checks on its own node.
-fn would_stray(headers: &HeaderMap) -> bool {
-    headers.get(USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(b"tonic/"))
-}
-
-/// Lists the members with the agent's address as that of their native API.
-async fn members_behind(
-    agent: String,
-    call: Call,
-    message: v1::ListMembersRequest,
-) -> Handled<v1::ListMembersResponse> {
-    let mut listed = MembersClient::new(call.relay()).list_members(call.request(message)).await?.into_inner();
-    for member in &mut listed.members {
-        member.grpc_address.clone_from(&agent);
-    }
-    Ok(Some(listed.into()))
 }

@@ -151,7 +151,6 @@ pub(super) fn complete(settings: &mut Settings, enrolled: &Enrolled) -> Result<(
     // Only the agent's own calls get this token. It would let every program of the host change the node.
     let token = settings.identity_token.insert(directory.token()?.as_str().into()).clone();
     settings.credentials.entry(TokenKind::Agent).or_insert(AgentCredential::Token(token));
-    settings.dns.may_guess_servers = false;
     Ok(())
 }
 

@@ -26,7 +26,7 @@ use spine_core::{CheckId, Index, InstanceId, Service, mesh::SIDECAR_SUFFIX};
 
 pub(super) use self::{
     plan::{Reason, Step, StepRequest},
-    rights::{KnownRights, Right, proven_by},
+    rights::{KnownRights, Right},
     sidecars::SidecarOffer,
 };
 use super::tokens::Token;

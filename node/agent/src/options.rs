@@ -269,8 +269,6 @@ pub(super) struct DnsSettings {
     pub(super) address: Option<HostPort>,
     /// DNS ports of the servers, if the options name them.
     pub(super) servers: Option<Vec<HostPort>>,
-    /// True if their default ports may be asked otherwise, in plain text. Servers of release 0.4.0 need that.
-    pub(super) may_guess_servers: bool,
     pub(super) recursors: Vec<HostPort>,
     pub(super) domains: Vec<String>,
 }
@@ -371,7 +369,6 @@ impl Options {
             dns: DnsSettings {
                 address: listen(self.dns_addr, DNS_PORT),
                 servers: self.dns_servers,
-                may_guess_servers: true,
                 recursors: recursors
                     .collect::<Result<_, _>>()
                     .map_err(|text| invalid("--recursors", text))?,

@@ -15,7 +15,7 @@ use super::{
     host::Host,
     lease::Presence,
     native::Cause,
-    offers::{Origin, Row, Source, proven_by},
+    offers::{Origin, Row, Source},
     reports::CheckResult,
     servers::{Answer, NoAnswer, ServerRequest, Verdict},
     statements::Inquiry,
@@ -158,7 +158,7 @@ impl Host {
             self.reads.lock().record_change();
         }
         if let Ok(answer) = &outcome {
-            self.learn_rights(&inquiry, answer, proven_by(&write));
+            self.learn_rights(&inquiry, answer);
         }
         match &outcome {
             Ok(answer) if answer.status.is_success() => {

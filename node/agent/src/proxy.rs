@@ -28,7 +28,6 @@ use spine_consul::{
 };
 use spine_core::ServiceName;
 use spine_model::Ignored;
-use spine_replica::probe::USER_AGENT;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -109,7 +108,7 @@ impl Proxy {
     /// Answers a request.
     pub(super) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let (mut parts, body) = request.into_parts();
-        if !is_probe(&parts) {
+        if !parts.headers.contains_key(PROBE) {
             self.add_default_token(&mut parts);
         } else if !parts.method.is_safe() {
             let text = "Permission denied: a health check may only read from an agent";
@@ -465,12 +464,6 @@ fn remove_all(headers: &mut HeaderMap, names: &[HeaderName]) {
     for name in names {
         headers.remove(name);
     }
-}
-
-/// True for the request of a health check. Those of release 0.4.0 have only their user agent to show it.
-fn is_probe(parts: &Parts) -> bool {
-    let user_agent = parts.headers.get(header::USER_AGENT);
-    parts.headers.contains_key(PROBE) || user_agent.is_some_and(|name| name == USER_AGENT)
 }
 
 /// True for requests that need the host's node.

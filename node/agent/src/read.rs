@@ -217,13 +217,10 @@ impl Read {
     }
 }
 
-/// False if no key of a response is locked. A server before release 0.6.0 doesn't say that, and its raw values
-/// and lists of names don't show it.
+/// False if no key of a response is locked.
 fn may_show_lock(keys: &Answer) -> bool {
-    match keys.headers.get(LOCKED) {
-        Some(is_locked) => is_locked != "false",
-        None => keys.status != StatusCode::NOT_FOUND && sessions_in(keys) != Some(0),
-    }
+    keys.status != StatusCode::NOT_FOUND
+        && keys.headers.get(LOCKED).is_none_or(|is_locked| is_locked != "false")
 }
 
 /// Number of rows that name a session. `None` if the response is no list of rows.
@@ -316,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn from_a_server_of_0_5_only_rows_without_a_session_are_repeated() {
+    fn only_responses_that_are_known_to_show_no_lock_are_repeated() {
         let (json, locked) = ("application/json", r#"[{"Key": "a"}, {"Key": "b", "Session": "5e"}]"#);
         for (target, kind, body, is_repeated) in [
             ("/v1/kv/?recurse", json, r#"[{"Key": "Session"}]"#, true),
@@ -334,8 +331,13 @@ mod tests {
         ] {
             let headers =
                 [(crate::kept::INDEX, 7.into()), (header::CONTENT_TYPE, HeaderValue::from_static(kind))];
-            let kept =
-                Answer { status: StatusCode::OK, headers: HeaderMap::from_iter(headers), body: body.into() };
+            let mut headers = HeaderMap::from_iter(headers);
+            // The other responses lack the header, and so may show a lock.
+            if target.contains("?recurse") {
+                headers
+                    .insert(LOCKED, HeaderValue::from_static(if body == locked { "true" } else { "false" }));
+            }
+            let kept = Answer { status: StatusCode::OK, headers, body: body.into() };
             assert_eq!(read(target).may_repeat(&kept), is_repeated, "{target} {body}");
         }
     }

@@ -23,7 +23,6 @@ use tokio::{
 
 use super::{
     catalog::Catalog,
-    checks::row_of,
     host::{ANSWER_TIME, Host, RETRY_DELAY, Waiting},
     servers::{Answer, Lane, NoAnswer, ServerRequest, Verdict},
     tokens::TokenKind,
@@ -329,7 +328,7 @@ pub(super) async fn run(host: Arc<Host>) {
     loop {
         let can_report = can_report(&host);
         let due =
-            if can_report { host.results.due(&reported_rows(&host), Instant::now()) } else { Vec::new() };
+            if can_report { host.results.due(&host.known_catalog(), Instant::now()) } else { Vec::new() };
         let (held, due): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|(row, result)| awaits_renewal(&host, row, result));
         if !held.is_empty() {
@@ -391,22 +390,6 @@ fn awaits_renewal(host: &Host, row: &Check, result: &CheckResult) -> bool {
         && host.repeats.timing.lock().awaits_renewal(&HostRowId::Check(row.definition.id.clone()))
 }
 
-/// Rows to which results are reported. A server of release 0.4.0 lists no TTL checks, so the offered ones are
-/// assumed to be there with their last status.
-fn reported_rows(host: &Host) -> Arc<Catalog> {
-    let mut catalog = host.known_catalog();
-    if catalog.is_complete {
-        return catalog;
-    }
-    for (id, offer) in &host.store.get().offers.checks {
-        if let Some(last) = host.results.get(id).filter(|last| last.probe.is_none()) {
-            let row = Check { status: last.status, ..row_of(&host.name, &offer.content) };
-            Arc::make_mut(&mut catalog).checks.entry(id.clone()).or_insert(row.into());
-        }
-    }
-    catalog
-}
-
 pub(super) async fn send(host: &Host, row: &Check, result: &CheckResult) -> Result<Answer, NoAnswer> {
     let id = &row.definition.id;
     let lane = if host.servers.are_busy() { Lane::Background } else { Lane::Agent };
@@ -435,6 +418,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+    use crate::checks::row_of;
 
     fn catalog(check: &str, status: Status) -> Catalog {
         let offer = CheckOffer::decode(check.as_bytes()).unwrap();

@@ -26,7 +26,7 @@ impl Inquiry {
         asked.dedup();
         let sent =
             serde_json::to_vec(&asked[..asked.len().min(HOST_RIGHTS_ASKED_MAX)]).expect("it has no maps");
-        // Without the header, the server would look like one of release 0.5.0.
+        // Without the header, the server would make no statement.
         let sent = HeaderValue::from_bytes(&sent).unwrap_or(NO_RIGHTS);
         request.headers.insert(RIGHTS, sent);
         Self { token, asked }
@@ -37,28 +37,20 @@ impl Inquiry {
 pub(super) const NO_RIGHTS: HeaderValue = HeaderValue::from_static("[]");
 
 impl Host {
-    /// Remembers a server's answer to an inquiry. If the server is too old to make a statement, a success counts
-    /// for `proven`, and a denial against all rights that were asked for.
+    /// Remembers a server's answer to an inquiry. A denial without a statement counts against all rights that
+    /// were asked for.
     ///
     /// Only a success adds rights: a server that is cut off may not know that they have ended.
-    pub(super) fn learn_rights(
-        &self,
-        Inquiry { token, asked }: &Inquiry,
-        answer: &Answer,
-        proven: Vec<Right>,
-    ) {
+    pub(super) fn learn_rights(&self, Inquiry { token, asked }: &Inquiry, answer: &Answer) {
         let is_success = answer.status.is_success();
         if !is_success && answer.status != StatusCode::FORBIDDEN {
             return;
         }
-        let stated = answer.statement();
-        let is_complete = stated.is_some() || !is_success;
-        let granted = if is_success { proven } else { Vec::new() };
-        let statement = stated.unwrap_or(Statement { granted, ..Statement::default() });
+        let Some(statement) = answer.statement().or_else(|| (!is_success).then(Statement::default)) else {
+            return;
+        };
         let mut rights = self.store.get().rights.clone();
-        if is_complete {
-            rights.deny(token, asked, &statement);
-        }
+        rights.deny(token, asked, &statement);
         if is_success {
             rights.grant(token, &statement);
         }
@@ -93,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_a_server_of_0_5_only_a_registration_proves_a_right() {
+    async fn a_success_without_a_statement_proves_no_right() {
         let (host, _place) = MockServer::start(OK).await.host().await;
         host.presence.send_replace(Presence::Registered);
         host.store.change(|stored| stored.rights.mode = Some(Mode::Writes));
@@ -112,7 +104,7 @@ mod tests {
             assert!(matches!(response, Ok(Written::Accepted(_))), "{call}");
         }
         let (rights, hash) = (&host.store.get().rights, |token: &str| TokenHash::of(Some(&token.into())));
-        assert!(rights.allows(&hash("owner"), &service("pay"), WallTime(0)));
+        assert!(!rights.knows(&hash("owner"), WallTime(0)));
         assert!(!rights.knows(&hash("other"), WallTime(0)));
     }
 

@@ -145,35 +145,27 @@ async fn fetch_if_listed(
 ) -> Result<Option<(Arc<Catalog>, u64)>, Interruption> {
     let known = host.known_catalog();
     let changes = if seen > 0 && known.is_complete { "&changes" } else { "" };
-    let get = async |route: &str| {
-        let target = format!("{route}?index={seen}&wait={}ms{changes}", wait.as_millis());
-        // The server adds up to a sixteenth to the time that it waits.
-        let wait = if seen == 0 { Duration::ZERO } else { wait * 17 / 16 };
-        let within = wait + host.servers.ask(|uplink, now| uplink.unhurried(now, ANSWER_TIME));
-        let request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, target, "") };
-        host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
-    };
-    let mut answer = get(path::STATE).await?;
-    let catalog = if answer.is_unknown_route() {
-        answer = get(path::CHECKS).await?;
-        Catalog::of_checks(decoded(&answer)?)
+    let target = format!("{}?index={seen}&wait={}ms{changes}", path::STATE, wait.as_millis());
+    // The server adds up to a sixteenth to the time that it waits.
+    let wait = if seen == 0 { Duration::ZERO } else { wait * 17 / 16 };
+    let within = wait + host.servers.ask(|uplink, now| uplink.unhurried(now, ANSWER_TIME));
+    let request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, target, "") };
+    let answer = host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))?;
+    let state: Option<HostState<Value, Value>> = decoded(&answer)?;
+    let is_own =
+        |state: &HostState<_, _>| state.node_id == host.node.id && state.address == host.node.address;
+    let Some(state) = state.filter(is_own) else { return Ok(None) };
+    host.store.change(|stored| {
+        stored.rights.mode = Some(state.mode);
+        stored.rights.public_discovery = state.public_discovery;
+        stored.rights.datacenter = Some(state.datacenter.clone());
+    });
+    let catalog = if state.digest.is_none() || changes.is_empty() {
+        Catalog::of_state(state)
+    } else if let Some(catalog) = known.with_changes(state) {
+        catalog
     } else {
-        let state: Option<HostState<Value, Value>> = decoded(&answer)?;
-        let is_own =
-            |state: &HostState<_, _>| state.node_id == host.node.id && state.address == host.node.address;
-        let Some(state) = state.filter(is_own) else { return Ok(None) };
-        host.store.change(|stored| {
-            stored.rights.mode = Some(state.mode);
-            stored.rights.public_discovery = state.public_discovery;
-            stored.rights.datacenter = Some(state.datacenter.clone());
-        });
-        if state.digest.is_none() || changes.is_empty() {
-            Catalog::of_state(state)
-        } else if let Some(catalog) = known.with_changes(state) {
-            catalog
-        } else {
-            return Box::pin(fetch_if_listed(host, RowsQuery { lane, ..RowsQuery::ALL })).await;
-        }
+        return Box::pin(fetch_if_listed(host, RowsQuery { lane, ..RowsQuery::ALL })).await;
     };
     Ok(Some((catalog.into(), index_of(&answer.headers).unwrap_or(0))))
 }
@@ -339,7 +331,7 @@ async fn send(host: &Host, step: &Step) -> Result<StepAnswer, Interruption> {
                 let answer = host.call_as(token.as_ref(), request).await;
                 let answer = answer.map_err(|error| Interruption::Failed(error.to_string()))?;
                 if answer.status == StatusCode::FORBIDDEN {
-                    host.learn_rights(&inquiry, &answer, Vec::new());
+                    host.learn_rights(&inquiry, &answer);
                 }
                 StepAnswer { verdict: answer.verdict(), text: answer.text() }
             }

@@ -66,10 +66,7 @@ pub use self::{
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
     host_timing::{TimedRow, TimedRows, TimingView},
-    hosts::{
-        AGENT_STOPPED, AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents,
-        host_lease_output,
-    },
+    hosts::{AGENT_STOPPED, HOST_LEASE_NOTES, HostProblems, HostRows, HostView, host_lease_output},
     identities::{ClusterCaStatus, ClusterCaView, ListIdentities, ListInvitations},
     key_revisions::{KeyRevisions, RevisionPage, RevisionSummary},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys, ListKeysAt},

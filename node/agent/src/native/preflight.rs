@@ -79,7 +79,7 @@ impl Call {
         let Ok(Ok(answer)) = timeout(patience, self.host.call_as(self.token.as_ref(), request)).await else {
             return if are_known { Ok(()) } else { Err(not_ready("the agent reaches no server")) };
         };
-        // A server before release 0.6.0 makes no statement.
+        // An overloaded server may refuse without a statement. Each write is then checked by itself.
         let Some(statement) = answer.statement() else { return Ok(()) };
         let subject = match needed.iter().find(|right| !statement.granted.contains(right)) {
             None => return Ok(()),

@@ -105,21 +105,6 @@ impl KnownRights {
     }
 }
 
-/// Rights without which no server accepts a change. They stand in for the statement that a server before
-/// release 0.6.0 doesn't make. Removals and reports prove nothing: the right to the node may do for them, and
-/// one that changes nothing needs none.
-pub(crate) fn proven_by(write: &HostWrite) -> Vec<Right> {
-    match write {
-        HostWrite::Service { service, .. } => rights_to(service).collect(),
-        HostWrite::Check(check) if check.definition.service.is_none() => vec![Right::Node],
-        HostWrite::Check(_)
-        | HostWrite::RemoveService(_)
-        | HostWrite::RemoveCheck(_)
-        | HostWrite::EndMaintenance { .. }
-        | HostWrite::Report { .. } => Vec::new(),
-    }
-}
-
 /// Rights to a service, to its sidecar, and to the service whose proxy it is.
 fn rights_to(offer: &ServiceOffer) -> impl Iterator<Item = Right> {
     let names = [&offer.service].into_iter().chain(&offer.sidecar).map(|it| it.name.clone());

@@ -89,11 +89,6 @@ impl Answer {
         self.verdict() == Verdict::NoLeader
     }
 
-    /// True if the server is of a release without this route.
-    pub(crate) fn is_unknown_route(&self) -> bool {
-        matches!(self.verdict(), Verdict::NotFound | Verdict::Unsupported)
-    }
-
     /// True if this response to a request for `target` shows that the request's credential is no longer valid.
     pub(crate) fn says_credential_ended(&self, target: &str) -> bool {
         let path = target.split('?').next();

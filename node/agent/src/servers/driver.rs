@@ -84,16 +84,11 @@ impl Servers {
 
     /// Asks a server whether it is ready, and reports the result. The error says why it can't be used.
     async fn ping(&self, server: &Server, within: Duration, lane: Lane) -> Result<(), String> {
-        let get = async |path| {
-            let mut request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, path, "") };
-            request.headers.insert(FEED, HeaderValue::from_static("true"));
-            let answer = server.ask(&self.uplink, &request, &self.for_agent).await;
-            answer.inspect_err(|_| self.uplink.report(server.id, ServerEvent::PingFailed))
-        };
-        let mut answer = get(path::SERVERS).await?;
-        if answer.is_unknown_route() {
-            answer = get("/readyz").await?;
-        }
+        let mut request =
+            ServerRequest { within, lane, ..ServerRequest::own(Method::GET, path::SERVERS, "") };
+        request.headers.insert(FEED, HeaderValue::from_static("true"));
+        let answer = server.ask(&self.uplink, &request, &self.for_agent).await;
+        let answer = answer.inspect_err(|_| self.uplink.report(server.id, ServerEvent::PingFailed))?;
         server.set_has_feed(answer.headers.contains_key(FEED));
         let news = serde_json::from_slice::<ServerNews>(&answer.body).ok();
         let is_ready = news.as_ref().map_or(!answer.status.is_server_error(), |news| news.list.is_ready);

@@ -205,28 +205,6 @@ async fn a_client_that_follows_the_members_sends_the_hosts_calls_to_its_agent() 
     assert!(listed.iter().map(|row| &row.node.as_ref().unwrap().name).eq(["web7"]));
 }
 
-#[tokio::test]
-async fn an_older_client_learns_no_server_once_it_has_called_for_its_host() {
-    let site = Site::start().await;
-    let (agent, server) =
-        (site.agent.grpc.unwrap().to_string(), site.server.locations().grpc.unwrap().to_string());
-    // Like the library of 0.5.0, this channel has only tonic's name.
-    let channel = Channel::from_shared(format!("http://{agent}")).unwrap().connect().await.unwrap();
-    let address = async || {
-        let mut members = v1::members_client::MembersClient::new(channel.clone());
-        let listed = members.list_members(v1::ListMembersRequest::default()).await.unwrap();
-        assert!(!listed.metadata().contains_key("spine-leader"));
-        listed.into_inner().members.remove(0).grpc_address
-    };
-    assert_eq!(address().await, server);
-    let web = v1::RegisterRequest::from(Registration::new("web", "", 80));
-    v1::catalog_client::CatalogClient::new(channel.clone()).register(web.clone()).await.unwrap();
-    assert_eq!(address().await, agent);
-
-    site.local.catalog.register(web).await.unwrap();
-    assert_eq!(site.local.members.list().await.unwrap()[0].grpc_address, server);
-}
-
 /// Begins calls on a connection that has room for many, and reads none of the responses.
 async fn leave_unread(
     site: &Site,

@@ -52,7 +52,6 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         feature_level::definitions,
         agents::silent_hosts,
         agents::overload,
-        agents::old_agents,
         agents::host_problems,
         access::mode,
         access::expiring,

@@ -1,11 +1,10 @@
-//! Agents of hosts: by what they are recognized, and which probes others can give them.
+//! Agents of hosts: the problems that they report, and which probes others can give them.
 
 use spine_core::{
-    AgentProof, CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command, Entry,
-    ExistingChecks, HostAgent, HostProblems, InstanceId, InstanceKey, NodeDefinition, NodeName,
-    OldHostAgents, PlanSidecar, Query, Register, Registration, Request, Scope, Service, ServiceName,
-    SidecarChanges, SidecarSource, State, Status, Thresholds, Time, Ttl, UpdateSource, WallTime, Weights,
-    host_lease_output,
+    CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command, Entry, ExistingChecks,
+    HostProblems, InstanceId, InstanceKey, NodeDefinition, NodeName, PlanSidecar, Query, Register,
+    Registration, Request, Scope, Service, ServiceName, SidecarChanges, SidecarSource, State, Status,
+    Thresholds, Time, Ttl, UpdateSource, WallTime, Weights, host_lease_output,
     limits::{HOST_PROBLEM_BYTES_MAX, HOST_PROBLEMS_MAX, OUTPUT_BYTES_MAX},
 };
 
@@ -57,21 +56,6 @@ fn state(notes: &str, instance_address: &str) -> State {
     });
     assert!(batch.applied[0].result.is_ok(), "{:?}", batch.applied);
     state
-}
-
-#[test]
-fn the_lease_of_a_host_stores_the_proof_of_its_agent() {
-    let at = |address: &str| AgentProof::Address(address.parse().ok());
-    let stored =
-        [AgentProof::Credential, at("10.1.1.1"), at("fd00::7"), at("")].map(|proof| (proof.notes(), proof));
-    // Servers of release 0.4.0 store no notes.
-    for (notes, proof) in stored.into_iter().chain([(String::new(), at("10.0.0.7"))]) {
-        let state = state(&notes, "");
-        let other_case = NodeName::parse("WEB7").expect("a name");
-        assert_eq!(HostAgent(other_case).ask(&state).value, Some(proof), "{notes}");
-        let is_old = OldHostAgents.ask(&state).value == [host()];
-        assert_eq!(is_old, proof != AgentProof::Credential, "{notes}");
-    }
 }
 
 #[test]

@@ -300,10 +300,10 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     service.proxy = super::mesh::proxy(args)?;
     service.is_mesh_native = args.take_key("native") == Some("yes");
     service.is_from_server_file = args.take_key("file") == Some("yes");
-    let proof = (args.take_key("agent") == Some("new")).then_some(spine_core::AgentProof::Credential);
+    let has_notes = args.take_key("agent") == Some("new");
     let mut register = register(args)?;
-    if let Some(proof) = proof {
-        register.checks.iter_mut().for_each(|check| check.notes = proof.notes().into());
+    if has_notes {
+        register.checks.iter_mut().for_each(|check| check.notes = spine_core::HOST_LEASE_NOTES.into());
     }
     let details = |definition: &CheckDefinition| (definition.id.clone(), check.clone());
     Ok(Registration { node, service, checks: register.checks.iter().map(details).collect(), register })

@@ -51,7 +51,7 @@ pub mod path {
     pub const REPORT: &str = "/v1/spine/host/report";
     /// Returns the [`HostState`](super::HostState).
     pub const STATE: &str = "/v1/spine/host/state";
-    /// Returns the checks to run. Release 0.4.0 has it instead of [`STATE`].
+    /// Returns the checks to run. Agents of release 0.7.0 call it to test a client's right to the node.
     pub const CHECKS: &str = "/v1/spine/host/checks";
     /// Returns the [`ServerList`](super::ServerList).
     pub const SERVERS: &str = "/v1/spine/host/servers";
@@ -73,7 +73,7 @@ pub const BEAT_INTERVAL: Duration = pace::BEAT_INTERVAL;
 /// Response header of a read of keys: `true` if one of them is locked or ends with a lease, else `false`.
 pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
 /// Header in JSON. In a request it lists the [`Right`]s about which an agent asks, and in the response it is
-/// the server's [`Statement`]. Servers before release 0.6.0 send none.
+/// the server's [`Statement`].
 pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
 /// Response header in JSON, for an agent's request that has failed: its [`ErrorCode`]. Servers before release 0.7.0 send
 /// none.

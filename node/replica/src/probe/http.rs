@@ -27,7 +27,7 @@ use crate::{connector, limits::PROBE_REDIRECTS_MAX};
 use spine_net::DialError;
 
 /// User agent of probes whose definition names none.
-pub const USER_AGENT: &str = "Spine Health Check";
+const USER_AGENT: &str = "Spine Health Check";
 
 #[derive(Debug, thiserror::Error)]
 enum HttpProbeError {

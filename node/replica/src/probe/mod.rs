@@ -35,7 +35,6 @@ use spine_core::{Check, CheckKind, Member, Status, health::NO_RESPONSE, limits::
 pub use self::{
     assigned::AssignedCheck,
     hostless::run_check,
-    http::USER_AGENT,
     net::NetProber,
     options::ProbeOptions,
     scheduler::{OUTPUT_REPORT_INTERVAL, Probes},

@@ -7,8 +7,7 @@ use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use spine_consul::NOTATION;
 use spine_core::{
-    ConfigEntriesOfKind, ConfigKind, HostProblems, Index, OldHostAgents, Query, RULES_KNOWN, State,
-    access::Mode,
+    ConfigEntriesOfKind, ConfigKind, HostProblems, Index, Query, RULES_KNOWN, State, access::Mode,
 };
 use spine_proto::v1;
 use spine_registry::{Registry, Role, login};
@@ -34,8 +33,6 @@ use crate::{
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Members that are listed because TLS doesn't work with them. No cluster has more members.
 const PLAIN_PEERS_MAX: usize = 64;
-/// Number of hosts with an old agent that are named.
-const OLD_AGENTS_NAMED: usize = 64;
 /// Number of problems of hosts that a diagnosis has.
 const HOST_PROBLEMS_NAMED: usize = 64;
 
@@ -154,7 +151,6 @@ impl spine_native::Host for Host {
             });
         let marks = self.marks.after(Index(0)).into_iter();
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
-        let old_agents = OldHostAgents.ask(&state).value;
         let host_problems = HostProblems.ask(&state).value;
         let (short_sessions, short_sessions_total) = sessions::short(&state);
         let limit = self.registry.hub().memory().limit();
@@ -213,8 +209,8 @@ impl spine_native::Host for Host {
             digest_mismatches: self.metrics.digest_mismatches(),
             peer_tls: peer_tls.into(),
             plain_peers,
-            old_agents: old_agents.iter().take(OLD_AGENTS_NAMED).map(ToString::to_string).collect(),
-            old_agents_count: old_agents.len() as u64,
+            old_agents: Vec::new(),
+            old_agents_count: 0,
             host_problems_count: host_problems.len() as u64,
             host_problems: host_problems
                 .into_iter()

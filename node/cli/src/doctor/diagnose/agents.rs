@@ -45,25 +45,6 @@ pub(super) fn overload(facts: &ClusterFacts) -> Vec<Finding> {
     overloaded.collect()
 }
 
-/// Names the hosts whose agents are recognized by their address. There is no finding without such a host.
-pub(super) fn old_agents(facts: &ClusterFacts) -> Vec<Finding> {
-    // A server of release 0.4.0 reports none.
-    let answers = facts.reached().map(|(_, reached)| &reached.answer);
-    let most = answers.max_by_key(|answer| answer.old_agents_count);
-    let Some(answer) = most.filter(|answer| answer.old_agents_count > 0) else {
-        return Vec::new();
-    };
-    vec![Finding::warn(
-        "host agents",
-        "",
-        format!(
-            "older than 0.5.0, so every client at an agent's address speaks for its host: {}",
-            some_of(&answer.old_agents, answer.old_agents_count)
-        ),
-        "upgrade the agents on these hosts",
-    )]
-}
-
 /// Shows the problems that agents report with their leases.
 pub(super) fn host_problems(facts: &ClusterFacts) -> Vec<Finding> {
     let answers = facts.reached().map(|(_, reached)| &reached.answer);

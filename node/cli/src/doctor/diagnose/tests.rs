@@ -665,18 +665,6 @@ fn an_overload_is_shown_for_ten_minutes() {
 }
 
 #[test]
-fn old_agents_are_named() {
-    let mut facts = three();
-    answer(|answer| {
-        answer.old_agents = vec!["web7".to_owned(), "web8".to_owned()];
-        answer.old_agents_count = 5;
-    })(&mut facts.servers[1]);
-    assert_eq!(problems(&facts), [("host agents", String::new(), Warn)]);
-    let measured = &agents::old_agents(&facts)[0].measured;
-    assert!(measured.ends_with(": web7, web8 and 3 more"), "{measured}");
-}
-
-#[test]
 fn short_sessions_are_named_if_one_server_reports_them() {
     let mut facts = three();
     assert!(feature_level::short_sessions(&facts).is_empty());

@@ -10,7 +10,7 @@ use crate::{
     id::NodeName,
     identity::IdentityRole,
     outcome::Rejection,
-    query::AgentProof,
+    query::HOST_LEASE_NOTES,
     state::State,
 };
 
@@ -38,8 +38,7 @@ impl State {
             )));
         };
         // An agent of release 0.4.0 exits if it is refused at its start, so it couldn't wait for the lease.
-        let can_wait =
-            registration.host_lease().is_some_and(|lease| *lease.notes == AgentProof::Credential.notes());
+        let can_wait = registration.host_lease().is_some_and(|lease| &*lease.notes == HOST_LEASE_NOTES);
         if self.has(Feature::HostsKeepTheirNodes) && can_wait && update.address != present.definition.address
         {
             return Err(refuse_clone(present));

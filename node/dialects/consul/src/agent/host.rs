@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use http::StatusCode;
 use spine_core::{
-    AGENT_STOPPED, AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey,
-    CheckKind, CheckUpdate, Command, Deregister, Dialect, ExistingChecks, Feature, HostRows, HostView, Index,
-    Instance, NodeDefinition, NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status,
+    AGENT_STOPPED, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind,
+    CheckUpdate, Command, Deregister, Dialect, ExistingChecks, Feature, HOST_LEASE_NOTES, HostRows, HostView,
+    Index, Instance, NodeDefinition, NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status,
     Target, Thresholds, Ttl, UpdateSource,
     access::{Access, Mode, Need, Resource},
     catalog::HostRowId,
@@ -71,7 +71,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     if let Some(refusal) = refuse_rename(&call, &node, &body.id)? {
         return Ok(refusal);
     }
-    let check = lease_check(lease, call.offered_proof(), &body.problems)?;
+    let check = lease_check(lease, &body.problems)?;
     let has_rebooted = body.rebooted;
     // An unchanged registration keeps the old deadline, but a restarted agent counts on a whole lease.
     let needs_renewal = !has_rebooted && lease_of(&call, &node).is_some();
@@ -195,11 +195,11 @@ fn definition(body: HostRegistration) -> NodeDefinition {
     NodeDefinition { id: body.id, tagged_addresses, address, meta: body.node_meta }
 }
 
-fn lease_check(lease: Ttl, proof: AgentProof, problems: &[String]) -> Result<CheckDefinition, Failure> {
+fn lease_check(lease: Ttl, problems: &[String]) -> Result<CheckDefinition, Failure> {
     Ok(CheckDefinition {
         id: CheckId::parse(LEASE)?,
         name: "Serf Health Status".into(),
-        notes: proof.notes().into(),
+        notes: HOST_LEASE_NOTES.into(),
         service: None,
         status: Some(Status::Passing),
         output: host_lease_output(problems).into(),
@@ -222,7 +222,7 @@ fn lease_report(node: &NodeName, problems: &[String]) -> Result<CheckUpdate, Fai
 
 /// Renews the lease of a host. If the host isn't registered any more, the error is that of an unknown check.
 /// Agents of every release register their host again at once after that error. So it also serves to store
-/// another proof or a detail of a new feature level, and to replace a restored node with the present one.
+/// a detail of a new feature level, and to replace a restored node with the present one.
 pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     let body: LeaseRenewal =
@@ -240,14 +240,14 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     };
     remove_if_present(&call, &node, HOST_CONTACT).await?;
     let has = |feature: Feature| call.registry().rules() >= feature.level();
-    let is_outdated = lease_of(&call, &node).is_some_and(|lease| {
+    let is_outdated = lease_of(&call, &node).is_none_or(|lease| {
         // Before that level the cluster could refuse the registration for the restored lease, or for its quota.
         let is_restored = has(Feature::HostsKeepTheirNodes) && lease.is_restored_lease();
         let lacks_detail =
             has(Feature::AgentsReportMisses) && body.reports_misses && !lease.details.agent_reports_misses;
         is_restored || lacks_detail
     });
-    if is_outdated || call.stored_proof(&node) != Some(call.offered_proof()) {
+    if is_outdated {
         return Err(Failure::UnknownCheckId(LEASE.to_owned()));
     }
     Ok(reply)
@@ -294,8 +294,8 @@ fn host_state(host: HostView, call: &Call) -> HostState<Arc<Instance>, Arc<Check
     }
 }
 
-/// Lists the checks that an agent of release 0.4.0 has to run, as rows of the core. Their form is that of the
-/// stored state, which never changes.
+/// Lists the checks that an agent has to run, as rows of the core. Their form is that of the stored state, which
+/// never changes.
 pub(crate) async fn checks(call: Call) -> HandlerResult {
     let found = call.query(&HostRows(agents_node(&call)?)).await?;
     let checks = found.value.iter().flat_map(|host| &host.checks);

@@ -5,13 +5,10 @@
 //! in these cases:
 //! - [`AGENT_TOKEN`] has a credential that may write the node.
 //! - The request's own credential may write the node.
-//! - The agent is of release 0.4.0, and the request comes from the address that last renewed its lease.
-
-use std::net::{IpAddr, SocketAddr};
 
 use http::HeaderName;
 use spine_core::{
-    AgentProof, Dialect, Feature, HostAgent, NodeName, Scope,
+    Dialect, Feature, NodeName, Scope,
     access::{Access, Need, Resource},
 };
 use spine_registry::{
@@ -45,10 +42,7 @@ impl Call {
         let need = agents_need(&host);
         let own = self.registry().newest_view(&self.context(Consistency::Stale));
         let agents = self.agents_view();
-        let is_proven = match &agents {
-            Some(view) => view.explain(&need).allowed,
-            None => self.is_from_old_agent(&host),
-        };
+        let is_proven = agents.as_ref().is_some_and(|view| view.explain(&need).allowed);
         // Only the last step counts a refusal. It accepts everything in the mode `open` and in a dry run.
         if is_proven || own.explain(&need).allowed || agents.unwrap_or(own).require(need).is_ok() {
             Ok(Some(host))
@@ -86,32 +80,9 @@ impl Call {
         Ok(name.transpose()?)
     }
 
-    /// Proof that the agent which sent this call of its own will give for the requests of its host.
-    pub(super) fn offered_proof(&self) -> AgentProof {
-        if self.headers.contains_key(AGENT_TOKEN) {
-            AgentProof::Credential
-        } else {
-            AgentProof::Address(self.source_address())
-        }
-    }
-
-    /// Proof that is stored for the agent of a host. The sender needs no right to read it, because it doesn't
-    /// see it.
-    pub(super) fn stored_proof(&self, host: &NodeName) -> Option<AgentProof> {
-        self.unrestricted_view().ask(&HostAgent(host.clone())).ok()?.value
-    }
-
     /// View for decisions of this server. The sender must not see what is read from it.
     pub(crate) fn unrestricted_view(&self) -> View {
         self.registry().newest_view(&Context::new(Dialect::Internal))
-    }
-
-    fn is_from_old_agent(&self, host: &NodeName) -> bool {
-        // A server on the agent's machine sends its probes from the same address.
-        !self.headers.contains_key(PROBE)
-            && self
-                .source_address()
-                .is_some_and(|address| self.stored_proof(host) == Some(AgentProof::Address(Some(address))))
     }
 
     /// View with the rights of the credential in [`AGENT_TOKEN`]. `None` without that header.
@@ -122,10 +93,5 @@ impl Call {
             ..self.context(Consistency::Stale)
         };
         Some(self.registry().newest_view(&cx))
-    }
-
-    fn source_address(&self) -> Option<IpAddr> {
-        let peer: SocketAddr = self.peer.as_ref()?.parse().ok()?;
-        Some(peer.ip().to_canonical())
     }
 }
