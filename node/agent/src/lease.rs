@@ -311,7 +311,6 @@ impl Host {
             (self.store.is_failing(), "it can't write its store".to_owned()),
             (is_unusable(&self.node.address), "no client can use its --advertise-addr".to_owned()),
             (definitions.has_errors(), "a definition file is wrong".to_owned()),
-            (definitions.needs_strict_option(), "it reads definition files as release 0.4.0 did".to_owned()),
         ];
         problems.into_iter().filter(|(is_there, _)| *is_there).map(|(_, text)| text).collect()
     }

@@ -100,14 +100,6 @@ pub struct Options {
     /// JSON and HCL. They are read again at SIGHUP [default: none]
     #[arg(long, env = "SPINE_AGENT_CONFIG_DIR", value_name = "DIR", help_heading = SERVICES)]
     config_dir: Option<PathBuf>,
-    /// Read all definition files strictly, also those that are unchanged since the upgrade from 0.4.0
-    #[arg(
-        long,
-        env = "SPINE_STRICT_DEFINITIONS",
-        value_parser = BoolishValueParser::new(),
-        help_heading = SERVICES
-    )]
-    strict_definitions: bool,
     /// Run the script checks of definition files, as the agent's user
     #[arg(
         long,
@@ -325,7 +317,6 @@ impl Options {
             directory: self.config_dir.clone(),
             is_from_0_4: lease::has_node_id(&data_dir),
             data_dir: data_dir.clone(),
-            is_strict: self.strict_definitions,
             scripts: self.enable_local_script_checks.then_some(lease),
         });
         // The start reports an error of the files.

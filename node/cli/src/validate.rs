@@ -66,15 +66,6 @@ fn print_text(streams: &mut Streams<'_>, validation: &Validation) -> io::Result<
         let file = file.as_ref().map_or_default(|file| format!(" ({file})"));
         writeln!(streams.out, "{kind} {id}{file}")?;
     }
-    if !validation.changes.is_empty() {
-        writeln!(
-            streams.out,
-            "After an upgrade from 0.4.0, --strict-definitions or an edit of the file changes this:"
-        )?;
-    }
-    for change in &validation.changes {
-        writeln!(streams.out, "  {change}")?;
-    }
     if validation.errors.is_empty() {
         let verdict = if validation.defined.is_empty() { "valid, but nothing is defined" } else { "valid" };
         writeln!(streams.out, "{verdict}")?;

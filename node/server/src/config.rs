@@ -190,8 +190,6 @@ pub struct Config {
     pub core_dumps: bool,
     /// Directory with definitions of services and checks.
     pub definitions_dir: Option<PathBuf>,
-    /// True if no definition file is read as release 0.4.0 did.
-    pub strict_definitions: bool,
     /// URL of the collector of traces.
     pub otlp_endpoint: Option<url::Url>,
     /// Identity that `spine init` or `spine join` has left in the data directory.
@@ -385,7 +383,6 @@ impl Config {
             log_format: options.log_format.unwrap_or_default(),
             core_dumps: options.core_dumps.unwrap_or_default(),
             definitions_dir: options.config_dir,
-            strict_definitions: options.strict_definitions.unwrap_or_default(),
             otlp_endpoint: options.otlp_endpoint.as_deref().map(otlp_endpoint).transpose()?,
             identity,
             name,

@@ -1,18 +1,16 @@
 //! Service definitions in files: `--config-dir`, in the form that Consul's agents read.
 //!
 //! ```text
-//! text ──► syntax ──► block ─► strict ──┐
-//!   │                          settings ├──► Content of a file ──► merge ──► Definitions
-//!   └────► release_0_4 ─────────────────┘                            ▲
-//!                                       memory: last good texts ─────┘
+//! text ──► syntax ──► block ─► strict, settings ──► Content of a file ──► merge ──► Definitions
+//!                                                                          ▲
+//!                                             memory: last good texts ─────┘
 //! ```
 //!
 //! This module only reads. A host agent or a server registers the result, and then accepts it.
 //!
 //! Invariants:
 //! - No error or warning quotes a value of a file, because it could be a token.
-//! - A service whose check isn't run, or may be missing, has a critical check in its place. Only the reading
-//!   of release 0.4.0 drops checks.
+//! - A service whose check isn't run, or may be missing, has a critical check in its place.
 
 mod block;
 mod content;
@@ -20,7 +18,6 @@ pub mod encoding;
 mod memory;
 mod merge;
 pub(crate) mod registrar;
-mod release_0_4;
 mod settings;
 mod strict;
 mod validation;
@@ -56,8 +53,6 @@ pub struct FileOptions {
     pub data_dir: PathBuf,
     /// True if the data directory was used before. It counts only while no files are remembered there.
     pub is_from_0_4: bool,
-    /// True if no file is read as release 0.4.0 did: `--strict-definitions`.
-    pub is_strict: bool,
     /// Lease of the host, if script checks may run.
     pub scripts: Option<Duration>,
 }
@@ -88,7 +83,6 @@ pub struct Definitions {
     /// Messages for the operator, errors included.
     pub warnings: Vec<String>,
     has_errors: bool,
-    needs_strict_option: bool,
     /// Texts to remember once these definitions are accepted. `None` if the stored ones couldn't be read, and
     /// must stay.
     memory: Option<Memory>,
@@ -147,7 +141,8 @@ impl DefinitionFiles {
     /// and a warning. Writes nothing.
     ///
     /// # Errors
-    /// The directory can't be read, and no file is remembered.
+    /// The directory can't be read, and no file is remembered. Or a wrong file has no good form, because the data
+    /// come from release 0.4.0 or a backup.
     pub fn read_at_start(&self) -> Result<Definitions, DefinitionError> {
         let mut merger = self.merger();
         match self.list(&mut merger) {
@@ -158,6 +153,7 @@ impl DefinitionFiles {
                 merger.add_remembered(directory, error);
             }
         }
+        merger.check_inherited_files()?;
         Ok(merger.finish().0)
     }
 
@@ -173,8 +169,8 @@ impl DefinitionFiles {
         errors.into_iter().next().map_or(Ok(definitions), Err)
     }
 
-    /// Logs the warnings, and remembers the last good texts and which of them are read as release 0.4.0 did.
-    /// Without a directory it writes, too, so that a new installation is known as strict.
+    /// Logs the warnings, and remembers the last good texts. Without a directory it writes, too, so that a new
+    /// installation isn't taken for one of release 0.4.0.
     ///
     /// # Errors
     /// The data directory can't be written.
@@ -220,11 +216,6 @@ impl Definitions {
     /// True if a file is wrong or can't be read. The warnings say which.
     pub fn has_errors(&self) -> bool {
         self.has_errors
-    }
-
-    /// True if a file is read as release 0.4.0 did, and the strict reading would differ.
-    pub fn needs_strict_option(&self) -> bool {
-        self.needs_strict_option
     }
 }
 

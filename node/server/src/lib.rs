@@ -12,7 +12,7 @@
 //! | `server.rs`, `server/` | listeners, TLS, sockets of DNS (`dns/`), `/readyz`, the limit of memory (`memory.rs`), turns at handshakes (`handshakes.rs`), the gate for connections and the limits for each client (`clients/`), limits for unsent responses (`unsent/`), and clients in the same process (`in_process.rs`); `ca.rs` creates the root certificate of the service mesh; `seal.rs` reads the sealing keys, and `core_dumps.rs` forbids core dumps |
 //! | `setup/`, `identity/` | `spine init`, `join` and `restore` write an identity, and `spine move` changes its address. `keeper.rs` renews its certificate, `rotation.rs` replaces the cluster's keys, `discovery.rs` finds the founders, `enrollment.rs` answers newcomers (decision 0021) |
 //! | `control.rs` | the server process as clients control it |
-//! | `definitions/` | files that define services: `strict.rs` and `release_0_4.rs` read one, `merge.rs` chooses its reading or its last good form, and `registrar.rs` makes commands of a server's |
+//! | `definitions/` | files that define services: `strict.rs` reads one, `merge.rs` chooses its present or its last good form, and `registrar.rs` makes commands of a server's |
 //! | `backup.rs`, `backup/` | snapshot files: written, read, restored, and written on a schedule. Invariant: a backup is removed only if its content was seen to be wrong, after a newer one was read back, or to free the disk of the data. The newest always stays |
 //! | `telemetry.rs`, `telemetry/` | log, metrics and traces |
 

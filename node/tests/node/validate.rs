@@ -20,7 +20,7 @@ fn validate(files: &[(&str, &str)], line: &str) -> String {
 }
 
 #[test]
-fn valid_files_show_what_they_define_and_what_differs_from_0_4_0() {
+fn valid_files_show_what_they_define() {
     let files = [
         ("conf/db.hcl", r#"service { name = "db" check { args = ["/bin/true"] interval = "5s" } }"#),
         ("conf/host.json", r#"{"node_name": "edge", "watches": []}"#),
@@ -32,9 +32,6 @@ warning: these settings of the definition files have no effect: watches
 service db (conf/db.hcl)
 script check service:db (conf/db.hcl)
 setting node_name
-After an upgrade from 0.4.0, --strict-definitions or an edit of the file changes this:
-  conf/db.hcl: check service:db is added
-  conf/host.json: node_name takes effect on an agent
 valid
 ";
     assert_eq!(validate(&files, "conf conf/db.hcl --enable-local-script-checks"), expected);

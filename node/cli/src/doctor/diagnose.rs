@@ -49,7 +49,6 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         feature_level::versions,
         feature_level::corrections,
         feature_level::short_sessions,
-        feature_level::definitions,
         agents::silent_hosts,
         agents::overload,
         agents::host_problems,

@@ -312,18 +312,6 @@ options! {
     #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR", help_heading = SERVICES)]
     pub config_dir: Option<PathBuf>,
 
-    /// Read all definition files strictly, also those that are unchanged since the upgrade from 0.4.0
-    /// [default: false]
-    #[arg(
-        long,
-        env = "SPINE_STRICT_DEFINITIONS",
-        value_name = "true|false",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        help_heading = SERVICES
-    )]
-    pub strict_definitions: Option<bool>,
 
     /// Time to live of an instance without checks whose service repeats its registration as a heartbeat. It
     /// applies once a registration is repeated within this time; other instances never expire [default: dev

@@ -59,7 +59,6 @@ impl Config {
             log_format,
             core_dumps,
             definitions_dir,
-            strict_definitions,
             otlp_endpoint,
             // Its settings are among the others.
             identity: _,
@@ -111,7 +110,6 @@ impl Config {
             ("old-seal-key", is_set(seal_keys.len() > 1)),
             ("core-dumps", core_dumps.to_string()),
             ("config-dir", is_set(definitions_dir.is_some())),
-            ("strict-definitions", strict_definitions.to_string()),
             ("otlp-endpoint", is_set(otlp_endpoint.is_some())),
             ("probe-allow", is_set(probe_allow.is_some())),
             ("drain", format!("{drain:?}")),

@@ -1,12 +1,10 @@
-//! Content of one file, by either reading.
+//! Content of one file.
 
 use std::{collections::BTreeMap, path::Path};
 
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 use spine_consul::offer::{CheckOffer, InvalidOffer, ServiceOffer};
 use spine_core::{CheckId, InstanceId, Ttl};
-use spine_model::{Ignored, Reader, catalog::CheckBody};
+use spine_model::{Ignored, catalog::CheckBody};
 
 use super::{ClientSettings, Defined, Script};
 use crate::unquoted::response_without_values;
@@ -17,9 +15,6 @@ pub(super) struct Content {
     pub(super) services: Vec<Defined<ServiceOffer>>,
     pub(super) checks: Vec<Defined<CheckOffer>>,
     pub(super) scripts: BTreeMap<CheckId, Script>,
-    /// Place of each check's definition in the order in which release 0.4.0 registered: whether it is a
-    /// separate check, then its id or that of its service. Empty in the strict reading.
-    pub(super) check_order: BTreeMap<CheckId, (bool, String)>,
     pub(super) settings: ClientSettings,
     /// Names of the settings that have no effect.
     pub(super) ignored: Vec<String>,
@@ -53,45 +48,6 @@ impl Content {
     pub(super) fn check(&self, id: &CheckId) -> Option<&Defined<CheckOffer>> {
         self.checks.iter().find(|check| check.offer.definition.id == *id)
     }
-
-    /// Changes that this strict reading makes to the reading of release 0.4.0. They name ids, which are
-    /// values.
-    pub(super) fn changes_from(&self, old: &Self) -> Vec<String> {
-        let mut changes = Vec::new();
-        if !self.errors.is_empty() {
-            changes.push("the file is refused at a reload".to_owned());
-        }
-        for Defined { offer, .. } in &self.services {
-            let id = &offer.service.id;
-            match old.service(id).map(|old| &old.offer) {
-                None => changes.push(format!("service {id} is added")),
-                Some(old)
-                    if (&old.service, &old.details, &old.sidecar)
-                        != (&offer.service, &offer.details, &offer.sidecar) =>
-                {
-                    changes.push(format!("service {id} changes"));
-                }
-                Some(_) => {}
-            }
-        }
-        for Defined { offer, .. } in &self.checks {
-            let id = &offer.definition.id;
-            match old.check(id).map(|old| &old.offer) {
-                None => changes.push(format!("check {id} is added")),
-                Some(old) if (&old.definition, &old.details) != (&offer.definition, &offer.details) => {
-                    changes.push(format!("check {id} changes"));
-                }
-                Some(_) => {}
-            }
-        }
-        let services = old.services.iter().map(|old| &old.offer.service.id);
-        changes
-            .extend(services.filter(|id| self.service(id).is_none()).map(|id| format!("service {id} goes")));
-        let checks = old.checks.iter().map(|old| &old.offer.definition.id);
-        changes.extend(checks.filter(|id| self.check(id).is_none()).map(|id| format!("check {id} goes")));
-        changes.extend(self.settings.names().iter().map(|name| format!("{name} takes effect on an agent")));
-        changes
-    }
 }
 
 pub(super) fn defined<T>(offer: T, token: Option<&str>, file: &Path) -> Defined<T> {
@@ -124,19 +80,6 @@ pub(super) fn wrong_file_notes(file: &Path) -> String {
     format!(
         "{UNREADABLE} {name}, or the port can't. Correct the file and reload; `spine validate` names the error."
     )
-}
-
-pub(super) fn decode_service(body: &Value) -> Result<(ServiceOffer, Vec<CheckOffer>), String> {
-    ServiceOffer::new(read_leniently(body)?, &mut Ignored::default()).map_err(|error| reason(&error))
-}
-
-pub(super) fn decode_check(body: &Value) -> Result<CheckOffer, String> {
-    CheckOffer::new(&read_leniently(body)?, &mut Ignored::default()).map_err(|error| reason(&error))
-}
-
-fn read_leniently<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
-    let read = Reader::LENIENT.read(&body.clone().into());
-    read.map(|(body, _)| body).map_err(|error| reason(&error.into()))
 }
 
 pub(super) fn reason(error: &InvalidOffer) -> String {

@@ -22,7 +22,7 @@ pub(super) struct Memory {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct GoodText {
     pub(super) text: String,
-    /// True if it is read as release 0.4.0 did.
+    /// True if an earlier release has accepted it by the laxer rules of 0.4.0, so that it may be wrong.
     pub(super) is_from_0_4: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Choice of the reading of each file, and the sum of all files.
+//! Sum of all files, each in its present form or its last good one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use super::{
     DefinitionError, Definitions, FileOptions,
     content::Content,
     memory::{GoodText, Memory, MemoryError},
-    release_0_4, strict,
+    strict,
 };
 use crate::limits::{
     DEFINITION_ERRORS_MAX, DEFINITION_FILE_BYTES_MAX, DEFINITIONS_BYTES_MAX, IGNORED_SETTINGS_MAX,
@@ -46,17 +46,13 @@ impl SourceFile {
 pub(super) struct Merger<'a> {
     options: &'a FileOptions,
     remembered: Memory,
-    /// True at the first start after an upgrade from release 0.4.0, or if that can't be ruled out.
+    /// True at the first start after an upgrade from release 0.4.0, or after a restore.
     is_upgrade: bool,
+    /// First wrong file that stops a start.
+    inherited_error: Option<DefinitionError>,
     contents: BTreeMap<PathBuf, Content>,
     errors: Vec<DefinitionError>,
     result: Definitions,
-}
-
-/// Content of a text, with the reading that gave it.
-struct Reading {
-    content: Content,
-    text: GoodText,
 }
 
 impl<'a> Merger<'a> {
@@ -65,6 +61,7 @@ impl<'a> Merger<'a> {
             options,
             remembered: Memory::default(),
             is_upgrade: false,
+            inherited_error: None,
             contents: BTreeMap::new(),
             errors: Vec::new(),
             result: Definitions {
@@ -81,14 +78,9 @@ impl<'a> Merger<'a> {
                 path.display()
             )),
             Err(MemoryError::Unreadable(path, source)) => {
-                // The right reading of each file is unknown. The lenient one takes no service down.
                 let error = DefinitionError::Unreadable { path, source };
-                let reading = if options.is_strict { "strictly" } else { "as in release 0.4.0" };
-                merger.warn(format!(
-                    "{error}. The definition files are read {reading}, and nothing is removed"
-                ));
+                merger.warn(format!("{error}. Nothing that the definition files lack is removed"));
                 merger.errors.push(error);
-                merger.is_upgrade = true;
                 merger.result.is_complete = false;
                 merger.result.memory = None;
             }
@@ -122,22 +114,22 @@ impl<'a> Merger<'a> {
                     continue;
                 }
             };
-            let is_from_0_4 =
-                self.is_upgrade || self.unchanged(&path, &text).is_some_and(|it| it.is_from_0_4);
-            let mut reading = self.read(&path, GoodText { text, is_from_0_4 });
-            let duplicates = self.duplicates(&reading);
-            reading.content.errors.extend(duplicates);
-            if reading.content.errors.is_empty() {
-                // Without the memory the reading may be the wrong one, which drops checks.
+            let mut content = self.read(&path, &text);
+            content.errors.extend(self.duplicates(&content));
+            if content.errors.is_empty() {
+                // Without the memory, the checks that an earlier form of the file had are unknown.
                 if self.result.memory.is_some() {
-                    let services = reading.content.services.iter().map(|it| it.offer.service.id.clone());
+                    let services = content.services.iter().map(|it| it.offer.service.id.clone());
                     self.result.whole_services.extend(services);
                 }
-                self.add_good(path, reading);
-            } else {
-                let problem = first_of(&reading.content.errors, DEFINITION_ERRORS_MAX, "; ");
-                wrong.push((path.clone(), reading.content, DefinitionError::Invalid { path, problem }));
+                self.add_good(path, content, GoodText { text, is_from_0_4: false });
+                continue;
             }
+            let problem = first_of(&content.errors, DEFINITION_ERRORS_MAX, "; ");
+            if self.lacks_good_form(&path, &text) {
+                self.refuse_start(&path, &problem);
+            }
+            wrong.push((path.clone(), content, DefinitionError::Invalid { path, problem }));
         }
         for (path, readable, error) in wrong {
             if self.add_last_good(&path) {
@@ -161,9 +153,31 @@ impl<'a> Merger<'a> {
         self.result.is_complete = false;
         for (name, text) in self.remembered.files.clone() {
             let path = directory.join(name);
-            let reading = self.read(&path, text);
-            self.add_good(path, reading);
+            let content = self.read(&path, &text.text);
+            if let Some(problem) = content.errors.first().filter(|_| text.is_from_0_4) {
+                self.refuse_start(&path, problem);
+            }
+            self.add_good(path, content, text);
         }
+    }
+
+    /// True if a wrong file may have instances in the catalog, and no remembered text can stand in for it.
+    fn lacks_good_form(&self, path: &Path, text: &str) -> bool {
+        let inherited = self.remembered.files.get(&name_of(path)).filter(|it| it.is_from_0_4);
+        self.is_upgrade
+            || inherited.is_some_and(|it| it.text == text || !self.read(path, &it.text).errors.is_empty())
+    }
+
+    fn refuse_start(&mut self, path: &Path, problem: &str) {
+        let problem =
+            format!("{problem}. That could take its instances down; correct the file, and start again");
+        self.inherited_error.get_or_insert(DefinitionError::Invalid { path: path.to_owned(), problem });
+    }
+
+    /// Fails for a wrong file whose instances come from release 0.4.0 or a backup. Its readable part would take them
+    /// down.
+    pub(super) fn check_inherited_files(&mut self) -> Result<(), DefinitionError> {
+        self.inherited_error.take().map_or(Ok(()), Err)
     }
 
     /// Returns the definitions, and the errors in spite of which they were read.
@@ -210,22 +224,17 @@ impl<'a> Merger<'a> {
         self.remembered.files.get(&name_of(path)).filter(|good| good.text == text)
     }
 
-    fn read(&self, path: &Path, mut text: GoodText) -> Reading {
-        let is_lenient = text.is_from_0_4 && !self.options.is_strict;
-        let old = is_lenient.then(|| release_0_4::read(path, &text.text)).flatten();
-        text.is_from_0_4 = old.is_some();
-        Reading { content: old.unwrap_or_else(|| strict::read(path, &text.text, self.options.scripts)), text }
+    fn read(&self, path: &Path, text: &str) -> Content {
+        strict::read(path, text, self.options.scripts)
     }
 
-    /// Errors for the IDs that other files have. Release 0.4.0 let checks within services share an ID.
-    fn duplicates(&self, Reading { content, text }: &Reading) -> Vec<String> {
+    /// Errors for the IDs that other files have.
+    fn duplicates(&self, content: &Content) -> Vec<String> {
         let mut errors = Vec::new();
         for (path, other) in &self.contents {
             if content.services.iter().any(|it| other.service(&it.offer.service.id).is_some()) {
                 errors.push(format!("a service has the ID of one in {}", path.display()));
-            } else if !text.is_from_0_4
-                && content.checks.iter().any(|it| other.check(&it.offer.definition.id).is_some())
-            {
+            } else if content.checks.iter().any(|it| other.check(&it.offer.definition.id).is_some()) {
                 errors.push(format!("a check has the ID of one in {}", path.display()));
             }
         }
@@ -233,30 +242,16 @@ impl<'a> Merger<'a> {
     }
 
     fn add_last_good(&mut self, path: &Path) -> bool {
-        let reading = self.remembered.files.get(&name_of(path)).map(|text| self.read(path, text.clone()));
-        let good = reading.filter(|reading| reading.content.errors.is_empty());
-        good.map(|reading| self.add_good(path.to_owned(), reading)).is_some()
+        let Some(text) = self.remembered.files.get(&name_of(path)).cloned() else { return false };
+        let content = self.read(path, &text.text);
+        let is_good = content.errors.is_empty();
+        if is_good {
+            self.add_good(path.to_owned(), content, text);
+        }
+        is_good
     }
 
-    fn add_good(&mut self, path: PathBuf, Reading { mut content, text }: Reading) {
-        if text.is_from_0_4 {
-            if !strict::read(&path, &text.text, self.options.scripts).changes_from(&content).is_empty() {
-                self.result.needs_strict_option = true;
-                content.warnings.push(
-                    "it is read as in release 0.4.0, which differs from the strict reading; see `spine validate`, \
-                     then start with --strict-definitions"
-                        .to_owned(),
-                );
-            }
-            // The check that was registered last replaced the other, whichever file had it.
-            for other in self.contents.values_mut() {
-                content.checks.retain(|it| {
-                    let id = &it.offer.definition.id;
-                    other.check(id).is_none() || other.check_order.get(id) < content.check_order.get(id)
-                });
-                other.checks.retain(|it| content.check(&it.offer.definition.id).is_none());
-            }
-        }
+    fn add_good(&mut self, path: PathBuf, content: Content, text: GoodText) {
         if let Some(memory) = &mut self.result.memory {
             memory.files.insert(name_of(&path), text);
         }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{
     FileOptions, files_in, has_extension, is_definition_file,
     merge::{Merger, SourceFile},
-    release_0_4, skipped_warning, strict,
+    skipped_warning,
 };
 use crate::config::{Config, ConfigError, Mode, Options};
 
@@ -23,8 +23,6 @@ pub struct Validation {
     pub warnings: Vec<String>,
     /// Services, checks and settings.
     pub defined: Vec<DefinedItem>,
-    /// Changes from the reading of release 0.4.0 to the strict one.
-    pub changes: Vec<String>,
 }
 
 /// Service, check or setting of the files.
@@ -55,21 +53,7 @@ impl Validation {
 
     fn add_definitions(&mut self, paths: &[&PathBuf], scripts: Option<Duration>) {
         let files = SourceFile::read_all(self.list(paths));
-        for SourceFile { path, text } in &files {
-            if let Ok(text) = text
-                && let Some(old) = release_0_4::read(path, text)
-            {
-                let changes = strict::read(path, text, scripts).changes_from(&old);
-                self.changes.extend(changes.iter().map(|change| format!("{}: {change}", path.display())));
-            }
-        }
-        let options = FileOptions {
-            directory: None,
-            data_dir: PathBuf::new(),
-            is_from_0_4: false,
-            is_strict: true,
-            scripts,
-        };
+        let options = FileOptions { directory: None, data_dir: PathBuf::new(), is_from_0_4: false, scripts };
         let mut merger = Merger::new(&options, Ok(None));
         merger.add_all(files);
         let (mut definitions, errors) = merger.finish();

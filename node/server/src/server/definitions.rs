@@ -54,7 +54,6 @@ impl FilesAtStart {
             directory: config.definitions_dir.clone(),
             data_dir: data_dir.to_owned(),
             is_from_0_4: is_used,
-            is_strict: config.strict_definitions,
             scripts: None,
         });
         let definitions = files.read_at_start()?;

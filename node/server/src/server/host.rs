@@ -20,12 +20,12 @@ use spine_replica::{
 };
 use tokio::{sync::Semaphore, time::timeout};
 
-use self::upkeep::Upkeep;
 use super::{bootstrap_reset, ops::ServerHandles};
 use crate::{
     config::{Config, ServerIdentity},
     definitions::DefinitionFiles,
     machine::{self, Disk},
+    server::upkeep::UpkeepSchedule,
     telemetry::{self, metrics::Metrics},
 };
 
@@ -49,7 +49,7 @@ pub(super) struct Host {
     dns: Arc<super::dns::Parts>,
     config: BTreeMap<String, String>,
     unprotected_ports: Vec<String>,
-    upkeep: Upkeep,
+    upkeep: UpkeepSchedule,
     identity: Option<ServerIdentity>,
     /// Mode that `--governance` names, unless it is a dry run.
     least_mode: Mode,
@@ -71,7 +71,7 @@ impl Host {
             condition: node.condition(),
             marks: node.marks(),
             peer_tls: node.peer_tls().cloned(),
-            upkeep: Upkeep::new(config, &handles.data_dir),
+            upkeep: UpkeepSchedule::of(config),
             identity: config.identity.clone(),
             least_mode: if config.governance.mode_source == crate::config::ModeSource::Given
                 && !config.governance.dry_run
@@ -127,7 +127,7 @@ impl spine_native::Host for Host {
     }
 
     fn upkeep(&self) -> Option<spine_registry::overview::Upkeep> {
-        Some(self.upkeep.schedule.read(&self.metrics))
+        Some(self.upkeep.read(&self.metrics))
     }
 
     fn bootstrap_reset(&self) -> Option<u64> {
@@ -143,12 +143,11 @@ impl spine_native::Host for Host {
         let status = self.registry.status();
         let state = self.registry.hub().newest();
         let pace = self.condition.pace();
-        let (disk, upkeep, probe) =
-            tokio::join!(self.disk(), self.upkeep.report(&state, &self.metrics), async {
-                // No test write while the log has recent writes, or one that the disk hasn't finished: their
-                // times are enough.
-                if pace.writes == 0 && pace.waiting.is_zero() { self.probe().await } else { None }
-            });
+        let (disk, probe) = tokio::join!(self.disk(), async {
+            // No test write while the log has recent writes, or one that the disk hasn't finished: their
+            // times are enough.
+            if pace.writes == 0 && pace.waiting.is_zero() { self.probe().await } else { None }
+        });
         let marks = self.marks.after(Index(0)).into_iter();
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
         let host_problems = HostProblems.ask(&state).value;
@@ -220,7 +219,7 @@ impl spine_native::Host for Host {
             methods_for_any_audience: login::methods_for_any_audience(state.governance(), NOTATION),
             dormant_entries: dormant_entries(&state),
             suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
-            upkeep: Some(upkeep),
+            upkeep: Some(upkeep::report(&self.upkeep, &state, &self.metrics)),
             // Measured last, so that the client can tell the time spent here from that on the network.
             took_us: micros(self.clock.monotonic().saturating_sub(arrived)),
             wall_ms: self.clock.wall().0,

@@ -1,4 +1,4 @@
-//! Reading of definition files: strict, at a start with wrong files, and as release 0.4.0 did.
+//! Reading of definition files: strict, at a start with wrong files, and after an upgrade from release 0.4.0.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -58,7 +58,6 @@ impl Host {
             directory: Some(root.path().join("conf")),
             data_dir: root.path().join("data"),
             is_from_0_4: false,
-            is_strict: false,
             scripts: None,
         };
         let host = Self { root, options };
@@ -333,8 +332,7 @@ fn services_of_correct_files_are_whole_while_another_file_is_wrong() {
 
 #[test]
 fn an_unreadable_memory_fails_a_reload_and_is_not_replaced() {
-    let mut host = Host::with(&[("a.hcl", r#"service { name = "a" chekc { ttl = "9s" } }"#)]);
-    host.options.is_from_0_4 = true;
+    let host = Host::with(&[("a.hcl", r#"service { name = "a" }"#)]);
     host.start();
     // A link to itself can't be read, even by root, but can be replaced.
     let memory = host.options.data_dir.join("definition-files.json");
@@ -344,21 +342,6 @@ fn an_unreadable_memory_fails_a_reload_and_is_not_replaced() {
     let read = host.start();
     assert_eq!((ids(&read).as_str(), read.is_complete, read.whole_services.len()), ("a", false, 0));
     assert!(memory.is_symlink());
-}
-
-#[test]
-fn a_shared_check_id_goes_to_the_definition_that_0_4_0_registered_last() {
-    let within = |name| format!(r#"service {{ name = "{name}" check {{ id = "c" ttl = "9s" }} }}"#);
-    let separate = r#"check { id = "c" name = "c" service_id = "api" ttl = "9s" }"#.to_owned();
-    for (last, expected) in [(within("z"), "z"), (separate, "api")] {
-        for [one, other] in [["a.hcl", "b.hcl"], ["b.hcl", "a.hcl"]] {
-            let mut host = Host::with(&[(one, last.as_str()), (other, within("m").as_str())]);
-            host.options.is_from_0_4 = true;
-            let read = host.start();
-            let services = read.checks.iter().filter_map(|it| it.offer.definition.service.as_ref());
-            assert_eq!(services.map(ToString::to_string).collect::<Vec<_>>(), [expected], "{one}");
-        }
-    }
 }
 
 #[test]
@@ -411,41 +394,27 @@ fn settings_with_an_equivalent_are_read_and_the_others_named_once() {
     assert_eq!(read.warnings, [warning]);
 }
 
-/// The first ids of each case are those that release 0.4.0 registers.
 #[test]
-fn an_upgrade_keeps_the_reading_of_0_4_0_until_an_edit_or_the_option() {
-    let script = r#"service { name = "a" check { args = ["x"] interval = "5s" } check { ttl = "9s" } }"#;
-    let cases = [
-        (script, "a service:a", "a service:a:1! service:a:2"),
-        (r#"service { name = "a" chekc { ttl = "9s" } }"#, "a", "a service:a:definition!"),
-        ("services = [{ name = \"a\" }]\nservices = [{ name = \"b\" }]", "b", "a b"),
-        (r#"service { name = "a" port = "80" } service { name = "b" }"#, "b", "a b service:a:definition!"),
-        (r#"check { name = "host" args = ["x"] interval = "5s" }"#, "", "host!"),
-        (r#"node_name = "edge" service { name = "a" }"#, "a", "a"),
-    ];
-    for (text, old, strict) in cases {
-        let mut host = Host::with(&[("a.hcl", text)]);
+fn a_wrong_file_that_release_0_4_0_has_read_stops_the_start_until_it_is_corrected() {
+    let wrong = r#"service { name = "a" chekc { ttl = "9s" } }"#;
+    let marked = serde_json::json!({ "files": { "a.hcl": { "text": wrong, "is_from_0_4": true } } });
+    // The data come from that release itself, or from a later one that went on reading the file its way.
+    for memory in [None, Some(marked)] {
+        let mut host = Host::with(&[("a.hcl", wrong)]);
         host.options.is_from_0_4 = true;
-        for read in [host.start(), host.start(), host.read().unwrap()] {
-            assert_eq!(ids(&read), old, "{text}");
-            assert!(read.needs_strict_option() && read.is_complete, "{text}");
-            assert_eq!(read.settings, ClientSettings::default());
+        fs::create_dir(&host.options.data_dir).unwrap();
+        if let Some(memory) = memory {
+            fs::write(host.options.data_dir.join("definition-files.json"), memory.to_string()).unwrap();
         }
-        host.write("a.hcl", &format!("{text} {{"));
-        assert_eq!(ids(&host.start()), old, "a wrong edit of {text}");
+        let error = host.files().read_at_start().unwrap_err().to_string();
+        assert!(error.contains("a.hcl: ") && error.contains("correct the file, and start again"), "{error}");
+        host.write("a.hcl", &wrong.replace("chekc", "chek"));
+        host.files().read_at_start().expect_err("another mistake has no good form either");
 
-        host.write("a.hcl", text);
-        host.options.is_strict = true;
-        let read = host.files().read_at_start().unwrap();
-        assert_eq!((ids(&read).as_str(), read.needs_strict_option()), (strict, false), "{text}");
-
-        host.options.is_strict = false;
-        host.write("a.hcl", &format!("{text}\n"));
-        let edited = host.read().map(|read| ids(&read));
-        assert!(edited.is_err() || edited.as_deref() == Ok(strict), "{text}");
-        fs::remove_file(host.path("a.hcl")).unwrap();
-        host.write("new.hcl", text);
-        assert_eq!(ids(&host.start()), strict, "{text}");
+        host.write("a.hcl", &wrong.replace("chekc", "check"));
+        assert_eq!(ids(&host.start()), "a service:a");
+        host.write("a.hcl", wrong);
+        assert_eq!(ids(&host.start()), "a service:a", "a later mistake has a good form");
     }
 }
 

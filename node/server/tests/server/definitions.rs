@@ -167,7 +167,7 @@ async fn a_sidecar_goes_with_its_definition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgraded_server_drops_script_checks_until_it_is_strict() {
+async fn an_upgraded_server_replaces_the_checks_that_release_0_4_0_has_numbered() {
     let root = directories(r#"service { name = "db" check { ttl = "1h" } }"#);
     // Release 0.4.0 left the same catalog, and neither of these files.
     let forget = || {
@@ -185,13 +185,6 @@ async fn an_upgraded_server_drops_script_checks_until_it_is_strict() {
         r#"service { name = "db" port = 1 check { args = ["x"] interval = "5s" } check { ttl = "1h" } }"#,
     );
     let server = start(&root, Options::default()).await;
-    until_rows(&server, "db=1 service:db").await;
-    server.apply_definitions().await.unwrap();
-    assert_eq!(rows(&server).await, "db=1 service:db");
-    server.stop().await.unwrap();
-    forget();
-
-    let server = start(&root, Options { strict_definitions: Some(true), ..Options::default() }).await;
     until_rows(&server, "db=1 service:db:1 service:db:2").await;
     let critical = send(&server, "GET /v1/health/state/critical", "").await;
     assert!(critical.contains("--enable-local-script-checks"), "{critical}");

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use spine_model::syntax::{self, Node};
 
-use crate::{hcl_of_0_4, seeds};
+use crate::seeds;
 
 pub(crate) fn run(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else { return false };
@@ -16,14 +16,6 @@ pub(crate) fn run(input: &[u8]) -> bool {
     // After an error there is a value too: that of the text before it.
     let value = Node::Object(document.root).to_value();
     check_json(&value.to_string(), &value);
-    if let Some(old) = hcl_of_0_4::parse(text) {
-        let members = old.iter().map(|(key, value)| format!("{} = {value}", Value::from(&key[..])));
-        let written = members.collect::<Vec<_>>().join("\n");
-        // Repeated blocks become a list, which may be too deep.
-        if let Some(again) = hcl_of_0_4::parse(&written) {
-            assert!(again.keys().eq(old.keys()), "{written}");
-        }
-    }
     document.error.is_none() || syntax::parse(text, true).error.is_none()
 }
 

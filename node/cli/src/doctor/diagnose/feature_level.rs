@@ -93,27 +93,3 @@ pub(super) fn short_sessions(facts: &ClusterFacts) -> Vec<Finding> {
         "upgrade all servers, then run `spine upgrade finalize`",
     )]
 }
-
-/// Names the servers that read definition files as release 0.4.0 did. There is no finding without such a
-/// server.
-pub(super) fn definitions(facts: &ClusterFacts) -> Vec<Finding> {
-    const CHECK: &str = "definitions";
-    let findings = facts.reached().filter_map(|(name, reached)| {
-        match reached.answer.upkeep.as_ref()?.lenient_definitions {
-            Some(false) => None,
-            Some(true) => Some(Finding::warn(
-                CHECK,
-                name,
-                "it reads definition files as release 0.4.0 did, which differs from the strict reading",
-                "see `spine validate` on its machine, then start it with --strict-definitions",
-            )),
-            None => Some(Finding::unknown(
-                CHECK,
-                name,
-                "its definition files couldn't be read",
-                "see `spine validate` on its machine",
-            )),
-        }
-    });
-    findings.collect()
-}

@@ -349,13 +349,6 @@ fn backups_in_the_data_directories_are_not_enough() {
 }
 
 #[test]
-fn a_server_that_reads_definitions_as_before_is_named() {
-    let reads = |lenient| problems_after(upkeep(move |upkeep| upkeep.lenient_definitions = lenient));
-    assert_eq!(reads(Some(true)), one("definitions", Warn));
-    assert_eq!(reads(None), one("definitions", Unknown));
-}
-
-#[test]
 fn a_summary_has_the_problems_first_and_fits_the_terminal() {
     let healthy = "\
 quorum        ok       3 of 3 voters are alive, 2 needed

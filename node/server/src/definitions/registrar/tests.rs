@@ -5,7 +5,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::*;
-use crate::definitions::content::{decode_service, defined};
+use crate::definitions::content::defined;
 
 /// Services of a cluster, as one server sees them.
 #[derive(Default)]
@@ -52,7 +52,10 @@ impl OwnNode for Node {
 }
 
 fn services(names: &[&str]) -> Definitions {
-    let offers = names.iter().map(|name| decode_service(&json!({ "name": name })).unwrap().0);
+    let offers = names.iter().map(|name| {
+        let (body, mut ignored) = spine_model::Reader::LENIENT.read(&json!({ "name": name }).into()).unwrap();
+        spine_consul::offer::ServiceOffer::new(body, &mut ignored).unwrap().0
+    });
     let services = offers.map(|offer| defined(offer, None, Path::new("a.hcl"))).collect();
     Definitions { services, is_complete: true, ..Definitions::default() }
 }
