@@ -21,6 +21,7 @@ use crate::{
     feature::Feature,
     outcome::{Outcome, Rejection},
     state::State,
+    time::WallTime,
     writer::Writer,
 };
 
@@ -67,12 +68,21 @@ impl State {
         })
     }
 
-    /// Puts the highest feature level in force. For a new cluster, which has no server with an older release.
+    /// Puts the highest feature level in force in an empty state.
     #[must_use]
     pub fn with_newest_rules(mut self) -> Self {
-        // A backup from before the upgrade mustn't open the keys again.
-        self.begin_public_discovery(self.index());
         self.feature_level = RULES_KNOWN;
+        self
+    }
+
+    /// Turns a backup into the first state of a new cluster, which has no server with an older release. It gets the
+    /// highest feature level by the same migrations as in an upgrade.
+    #[must_use]
+    pub fn migrated(mut self, now: WallTime) -> Self {
+        // Nobody watches this state yet, so the events are dropped.
+        self.begin_levels_up_to(&mut Writer::new(self.index(), self.time(), now), RULES_KNOWN);
+        // A wrong clock may also have set the floor at the highest level.
+        self.replace_future_floor(now);
         self
     }
 
@@ -87,6 +97,12 @@ impl State {
                 known: self.feature_level,
             });
         }
+        self.begin_levels_up_to(w, level);
+        Ok(Outcome::RulesRaised(level))
+    }
+
+    /// Runs the migrations of the levels after the present one, and puts `level` in force.
+    fn begin_levels_up_to(&mut self, w: &mut Writer, level: u32) {
         let begun = self.feature_level + 1..=level;
         if begun.contains(&Feature::ClientCommandsInterpreted.level()) {
             self.begin_level_3();
@@ -109,6 +125,5 @@ impl State {
         if begun.contains(&Feature::OnlySilenceIsHeld.level()) {
             self.forget_observed_failures(w);
         }
-        Ok(Outcome::RulesRaised(level))
     }
 }

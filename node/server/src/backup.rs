@@ -186,8 +186,7 @@ pub(crate) fn create_with<E: From<RestoreError>>(
         .map_err(|source| RestoreError::Directory { directory: directory.to_owned(), source })?;
     let _lock = lock(world, directory)?;
     check_empty(world, directory)?;
-    let mut state = state.clone().with_newest_rules();
-    state.replace_future_floor(world.clock.wall());
+    let state = state.clone().migrated(world.clock.wall());
     let written = write(world, &state, directory, progress).map_err(E::from).and_then(|identity| {
         complete()?;
         let finished = world.files.sync_dir(directory).and_then(|()| unmark(world, directory));

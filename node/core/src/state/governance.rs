@@ -40,9 +40,8 @@ impl State {
         Ok(())
     }
 
-    /// Accepts new credentials again, although a wrong clock has declared their time past. Outside an entry, this is
-    /// only for the state with which a new cluster begins.
-    pub fn replace_future_floor(&mut self, now: WallTime) {
+    /// Accepts new credentials again, although a wrong clock has declared their time past.
+    pub(crate) fn replace_future_floor(&mut self, now: WallTime) {
         self.governance.replace_future_floor(now);
     }
 

@@ -60,7 +60,7 @@ impl State {
         if self.governance.remove_policy(index, &CHOICE_ID.into()) {
             changed.push(GovernanceRowId::Policy(CHOICE_ID.into()));
         }
-        if !self.has(Feature::PublicDiscovery) && self.unlink_former_policy(index) {
+        if self.unlink_former_policy(index) {
             changed.push(GovernanceRowId::Token(ANONYMOUS.into()));
             is_due |= settings.mode == Mode::All;
         }

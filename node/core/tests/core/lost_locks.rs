@@ -140,6 +140,16 @@ fn a_session_that_ends_with_the_hosts_lease_counts_also_if_it_is_older_than_leve
 }
 
 #[test]
+fn a_session_in_a_backup_of_level_8_counts_after_a_restore() {
+    let mut cluster = Cluster::new(8, true);
+    cluster.run("lease_open 1 node=h1 check=lease");
+    cluster.run("txn 'lock leader 1'");
+    cluster.state = cluster.state.migrated(WallTime(0));
+    cluster.advance(MISSED + 10);
+    assert_eq!(cluster.served().0, "23");
+}
+
+#[test]
 fn a_release_by_the_holder_and_a_lease_without_a_lock_cost_no_protection() {
     let plain_key = ["lease_grant 1 TTL", "put leader lease=1 sender='10.0.0.1:9'"];
     for (lock, end) in [

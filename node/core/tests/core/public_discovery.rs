@@ -51,7 +51,7 @@ fn an_upgrade_closes_the_keys_only_where_nobody_chose_the_mode() {
     for (founded, lines, expected) in cases {
         let mut state = cluster(10, founded, &[&IDENTITY, lines].concat());
         assert_eq!(state.awaits_public_discovery(), expected == "all --keep-discovery");
-        assert_eq!(mode(&state.clone().with_newest_rules()), expected, "restored: {founded} {lines:?}");
+        assert_eq!(mode(&state.clone().migrated(WallTime(0))), expected, "restored: {founded} {lines:?}");
         apply(&mut state, Command::RulesRaise(11));
         assert_eq!(mode(&state), expected, "{founded} {lines:?}");
     }
@@ -62,7 +62,7 @@ fn a_cluster_without_identities_or_of_the_new_level_keeps_the_mode_writes() {
     let mut state = cluster(10, "writes", &[]);
     apply(&mut state, Command::RulesRaise(11));
     assert_eq!(mode(&state), "writes");
-    assert_eq!(mode(&cluster(11, "writes", &IDENTITY).with_newest_rules()), "writes");
+    assert_eq!(mode(&cluster(11, "writes", &IDENTITY).migrated(WallTime(0))), "writes");
 }
 
 #[test]

@@ -368,8 +368,7 @@ fn a_floor_in_the_future_ends_with_the_upgrade_except_for_earlier_grants() {
     apply(&mut state, 0, change(GovernanceChange::ForgetExpired(WallTime(400))));
     assert!(!accepts(&state, 55, 100), "a wrong clock has done its harm");
 
-    let mut restored = state.clone().with_newest_rules();
-    restored.replace_future_floor(WallTime(50));
+    let restored = state.clone().migrated(WallTime(50));
     apply(&mut state, 50, Command::RulesRaise(11));
     for state in [state, restored] {
         assert!(accepts(&state, 55, 100));

@@ -149,7 +149,7 @@ impl Restoring {
     fn restored(&self, backup: &OpenedBackup, now: WallTime) -> Result<RestoredState, SetupError> {
         let OpenedBackup { loaded, file, keys, authority } = backup;
         let (state, warning) = backup::resume(&loaded.state, now, self.skip_numbers.unwrap_or(0));
-        let mut state = state.with_newest_rules();
+        let mut state = state.migrated(now);
         let Some(recovery_key) = file.key() else {
             let of_ca = state.identities().ca().and_then(|ca| keys.key_of(&ca.sealed)).cloned();
             let of_ca = of_ca.expect("it has opened the CA");
