@@ -16,7 +16,7 @@ use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::Invitation;
 use spine_server::{
     config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults},
-    definitions::{ClientSettings, DefinitionFiles, FileOptions, encoding},
+    definitions::{ClientSettings, DefinitionFiles, FileOptions},
 };
 
 use self::join::Join;
@@ -278,7 +278,7 @@ impl AgentCredential {
     pub(super) fn token(&self) -> io::Result<Token> {
         match self {
             Self::Token(token) => Ok(token.clone()),
-            Self::File(path) => match encoding::read_within(path, SMALL_FILE_BYTES_MAX) {
+            Self::File(path) => match spine_file::read_text(path, SMALL_FILE_BYTES_MAX) {
                 Ok(text) => Ok(text.trim().into()),
                 // A path that doesn't exist may be the token itself.
                 Err(error) if !path.exists() => Err(error),

@@ -3,6 +3,8 @@
 //! A regular file is refused by its length, before it is read. A pipe or a device is read up to the bound.
 //! The error has the kind [`io::ErrorKind::FileTooLarge`]. Like those of [`std::fs`] it doesn't name the
 //! file: the caller does, and hides a path that may be a misplaced secret.
+//!
+//! Text is UTF-8, or UTF-16 with a byte-order mark, as `>` of Windows PowerShell 5 writes it.
 
 pub mod limits;
 
@@ -63,14 +65,14 @@ pub fn read_from(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a whole file in UTF-8, without its byte-order mark.
+/// Reads a whole text file.
 pub fn read_text(path: impl AsRef<Path>, bytes_max: u64) -> io::Result<String> {
-    text(read(path, bytes_max)?)
+    decode(&read(path, bytes_max)?)
 }
 
-/// Reads a source in UTF-8 to its end, without its byte-order mark.
+/// Reads a text to its end.
 pub fn read_text_from(source: impl Read, bytes_max: u64) -> io::Result<String> {
-    text(read_from(source, bytes_max)?)
+    decode(&read_from(source, bytes_max)?)
 }
 
 /// Reads the next line, with its line feed. `None` at the end.
@@ -94,14 +96,19 @@ pub fn too_large(subject: &str, bytes_max: u64) -> io::Error {
     io::Error::new(io::ErrorKind::FileTooLarge, text)
 }
 
-fn text(bytes: Vec<u8>) -> io::Result<String> {
-    let invalid = |problem: &str| io::Error::new(io::ErrorKind::InvalidData, problem);
-    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=0x7f, 0, ..] | [0, 1..=0x7f, ..] = bytes[..] {
-        return Err(invalid("it is UTF-16, as `>` of Windows PowerShell writes it; save it as UTF-8"));
-    }
-    let mut text = String::from_utf8(bytes).map_err(|_| invalid("it is no text in UTF-8"))?;
-    text.drain(..text.len() - text.trim_start_matches('\u{feff}').len());
-    Ok(text)
+/// Decodes a text, and drops its byte-order mark.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    let (text, encoding, is_damaged) = encoding_rs::UTF_8.decode(bytes);
+    // No text has a zero. Those of UTF-16 without a mark would pass as UTF-8.
+    let is_wrong = |it| it == '\0' || is_damaged && it == char::REPLACEMENT_CHARACTER;
+    let Some((valid, _)) = text.split_once(is_wrong) else { return Ok(text.into_owned()) };
+    let problem = format!("line {} isn't {}; save it as UTF-8", valid.split('\n').count(), encoding.name());
+    Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+}
+
+/// Decodes a text while it is read, and drops its byte-order mark. The reader of the result finds invalid UTF-8.
+pub fn decoding(source: impl Read) -> impl Read {
+    encoding_rs_io::DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source)
 }
 
 #[cfg(test)]
@@ -143,8 +150,23 @@ mod tests {
     }
 
     #[test]
-    fn text_is_utf_8_without_its_mark() {
-        assert_eq!(read_text_from("\u{feff}é".as_bytes(), 9).unwrap(), "é");
-        assert!(read_text_from(&b"\xff\xfea\0"[..], 9).unwrap_err().to_string().contains("UTF-16"));
+    fn text_is_the_same_in_each_encoding_with_a_mark() {
+        let marked = "\u{feff}é😀";
+        let utf_16 = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<_>>();
+        for bytes in ["é😀".into(), marked.into(), utf_16(u16::to_le_bytes), utf_16(u16::to_be_bytes)] {
+            assert_eq!(decode(&bytes).unwrap(), "é😀");
+            assert_eq!(io::read_to_string(decoding(&bytes[..])).unwrap(), "é😀");
+        }
+    }
+
+    #[test]
+    fn other_bytes_are_refused_with_their_line() {
+        for (bytes, problem) in [
+            (&b"a\ncaf\xe9"[..], "line 2 isn't UTF-8"),
+            (b"a\0b\0", "line 1 isn't UTF-8"),
+            (b"\xff\xfea\0b", "line 1 isn't UTF-16LE"),
+        ] {
+            assert_eq!(decode(bytes).unwrap_err().to_string(), format!("{problem}; save it as UTF-8"));
+        }
     }
 }

@@ -157,6 +157,6 @@ impl IdentityDirectory {
 }
 
 pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
-    let text = spine_file::read(path, SMALL_FILE_BYTES_MAX).and_then(spine_model::encoding::decode);
-    text.map_err(|source| Error::File { path: path.to_owned(), source })
+    spine_file::read_text(path, SMALL_FILE_BYTES_MAX)
+        .map_err(|source| Error::File { path: path.to_owned(), source })
 }

@@ -4,7 +4,7 @@
 //! part of the promise to programs.
 //!
 //! ```text
-//! bytes ──► encoding ──► hcl ──► syntax::Node ──► Reader ──► a type of this crate ──► the core's types
+//! text ────────────────► hcl ──► syntax::Node ──► Reader ──► a type of this crate ──► the core's types
 //!   └────────────► serde_json ───────┘              └──────► Ignored, or an Error
 //! ```
 //!
@@ -65,7 +65,6 @@ pub mod applied;
 pub mod catalog;
 pub mod config_entry;
 pub mod duration;
-pub mod encoding;
 mod error;
 pub mod filter;
 pub mod hcl;

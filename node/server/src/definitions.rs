@@ -14,7 +14,6 @@
 
 mod block;
 mod content;
-pub mod encoding;
 mod memory;
 mod merge;
 pub(crate) mod registrar;

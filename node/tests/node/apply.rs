@@ -682,7 +682,7 @@ fn an_import_never_empties_a_key_for_its_spelling() {
         (br#"[{"Key": "a", "Flags": 0, "Value": "Mg==", "LockIndex": 0, "CreateIndex": 5}]"#.to_vec(), "2"),
         (br#"[{"key": "a", "flags": null, "value": null}]"#.to_vec(), ""),
         (utf_16("\u{feff}[{\"key\": \"a\", \"value\": \"Mw==\"}]\r\n", u16::to_le_bytes), "3"),
-        (utf_16("[{\"key\": \"a\", \"value\": \"NA==\"}]", u16::to_be_bytes), "4"),
+        (utf_16("\u{feff}[{\"key\": \"a\", \"value\": \"NA==\"}]", u16::to_be_bytes), "4"),
     ] {
         assert_eq!(import(&file), "1 key imported\n");
         assert_eq!(site.spine("kv get a"), value);
@@ -694,7 +694,7 @@ fn an_import_never_empties_a_key_for_its_spelling() {
         ),
         (br#"[{"key": "a", "value": "", "Value": "MQ=="}]"#, "is given twice"),
         (br#"[{"key": "a"}, {"value": "MQ=="}]"#, "missing field `key`"),
-        (b"\xff\xfe[\0]", "UTF-16"),
+        (b"\xff\xfe[\0]", "is no export of keys"),
     ] {
         let said = import(file);
         assert!(said.contains(error) && said.ends_with("exit 1\n"), "{said}");

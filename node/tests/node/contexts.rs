@@ -224,7 +224,9 @@ fn a_token_file_is_read_as_editors_write_it() {
     write(b"\r\n");
     user.fails(&put, 4, "no such token");
     write(&format!("\u{feff}{TOKEN}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
-    user.fails(&put, 2, "it is UTF-16");
+    user.succeeds(&put);
+    write(&TOKEN.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+    user.fails(&put, 2, "line 1 isn't UTF-8");
 }
 
 #[test]

@@ -97,7 +97,7 @@ fn an_import_in_utf_16_may_have_a_character_across_two_pieces() {
     let site = Site::start();
     let key = "😀".repeat(1_000);
     for indent in [3_000, 3_001] {
-        let export = format!("{:indent$}{}", "", json!([{ "key": key }]));
+        let export = format!("\u{feff}{:indent$}{}", "", json!([{ "key": key }]));
         let bytes: Vec<_> = export.encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(site.run("kv import", TOKEN, &bytes, |_| {}), "1 key imported\n");
         assert_eq!(site.spine(&format!("kv get {key}")), "");

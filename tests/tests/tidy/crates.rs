@@ -17,7 +17,7 @@ const OURS: &[(&str, &str)] = &[
     ("grant", "core file"),
     ("model", "core"),
     ("client", "file proto"),
-    ("identity", "core file net grant model proto"),
+    ("identity", "core file net grant proto"),
     ("registry", "core model grant proto"),
     ("consul", "core model registry"),
     ("dns", "core registry"),
@@ -45,7 +45,7 @@ const OURS: &[(&str, &str)] = &[
     ("jepsen", "client etcd-proto testbed"),
     ("jepsen-program", "jepsen testbed"),
     // Nothing that is slow to compile, because all of it is compiled again for the fuzzer.
-    ("fuzz", "core model registry storage grant identity etcd-proto consul dns etcd"),
+    ("fuzz", "core file model registry storage grant identity etcd-proto consul dns etcd"),
     ("x", ""),
 ];
 

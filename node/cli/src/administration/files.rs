@@ -7,7 +7,6 @@ use std::{
 
 use spine_identity::PrivateDraft;
 use spine_registry::limits::BODY_BYTES_MAX;
-use spine_server::definitions::encoding;
 
 use crate::{Streams, exit::Failure};
 
@@ -15,9 +14,9 @@ use crate::{Streams, exit::Failure};
 pub(super) fn read_text(path: &Path, streams: &mut Streams<'_>) -> Result<String, Failure> {
     let bytes_max = BODY_BYTES_MAX as u64;
     let text = if path == Path::new("-") {
-        encoding::decode(read_input(streams, bytes_max)?)
+        spine_file::decode(&read_input(streams, bytes_max)?)
     } else {
-        encoding::read_within(path, bytes_max)
+        spine_file::read_text(path, bytes_max)
     };
     text.map_err(|error| Failure::Other(format!("can't read {}: {error}", path.display())))
 }

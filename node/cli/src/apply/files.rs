@@ -7,7 +7,6 @@ use std::{
 };
 
 use spine_file::limits::DOCUMENT_BYTES_MAX;
-use spine_server::definitions::encoding;
 
 use super::document::{self, Document};
 use crate::{Streams, exit::Failure};
@@ -68,7 +67,7 @@ pub(crate) fn read(paths: &[PathBuf], streams: &mut Streams<'_>) -> Result<Files
         if path == Path::new("-") {
             let bytes = spine_file::read_from(&mut *streams.input, DOCUMENT_BYTES_MAX)
                 .map_err(|error| unreadable(path, &error))?;
-            sources.push(Source::parse(path, None, bytes, &mut attached));
+            sources.push(Source::parse(path, None, &bytes, &mut attached));
         } else {
             visit(path, true, &mut BTreeSet::new(), &mut sources, &mut attached)?;
         }
@@ -128,7 +127,7 @@ fn visit(
     let extension = path.extension().unwrap_or_default();
     if is_argument || extension.eq_ignore_ascii_case("hcl") || extension.eq_ignore_ascii_case("json") {
         let bytes = spine_file::read(path, DOCUMENT_BYTES_MAX).map_err(failed)?;
-        sources.push(Source::parse(path, Some(real), bytes, attached));
+        sources.push(Source::parse(path, Some(real), &bytes, attached));
     } else {
         sources.push(Source { real: Some(real), shown: shown(path), documents: None, problems: Vec::new() });
     }
@@ -137,10 +136,10 @@ fn visit(
 
 impl Source {
     /// Parses a file, and reads the files that it names. These are added to `attached`.
-    fn parse(path: &Path, real: Option<PathBuf>, bytes: Vec<u8>, attached: &mut Attachments) -> Self {
+    fn parse(path: &Path, real: Option<PathBuf>, bytes: &[u8], attached: &mut Attachments) -> Self {
         let shown = shown(path);
         let mut problems = Vec::new();
-        let mut documents = match encoding::decode(bytes) {
+        let mut documents = match spine_file::decode(bytes) {
             Ok(text) => document::parse(&shown, &text, &mut problems),
             Err(error) => {
                 problems.push(format!("{shown}: {error}"));

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use spine_client::proto::{self as v1, ObjectKind};
 use spine_core::{Command, ConfigEntry, ConfigKind, ConfigUpdate, Guard, limits, stored::ConfigChange};
 use spine_model::{
-    Ignored, Reader, config_entry, encoding,
+    Ignored, Reader, config_entry,
     names::folded,
     objects::{self, AuthMethod, BindingRule, Link, MethodConfig, Policy, PreparedQuery, Role, is_uuid},
     syntax::Object,
@@ -122,7 +122,7 @@ fn define(
             fields::take_text(&mut block, "RulesFile");
             let (mut policy, _) = fields::read::<Policy>(block)?;
             let rules = content("Rules", policy.rules, attachment)?;
-            policy.rules = Some(encoding::decode(rules).map_err(|error| format!("`RulesFile`: {error}"))?);
+            policy.rules = Some(spine_file::decode(&rules).map_err(|error| format!("`RulesFile`: {error}"))?);
             named(kind, ObjectKind::Policy, policy)?
         }
         Kind::Role => {

@@ -20,7 +20,6 @@ use spine_client::{
     proto::{self as v1, compare::Operand},
 };
 use spine_file::Bounded;
-use spine_model::encoding;
 use tempfile::SpooledTempFile;
 use tokio::{sync::mpsc, task};
 
@@ -139,8 +138,7 @@ fn validate(streams: &mut Streams<'_>, from: &str) -> Result<Validated, Failure>
 type OnKey<'a> = &'a mut dyn FnMut(ImportedKey) -> Result<(), Failure>;
 
 fn each_key(name: &str, source: impl Read, on_key: OnKey<'_>) -> Result<(), Failure> {
-    let text = encoding::decoding(Bounded::new(source, KEY_IMPORT_BYTES_MAX));
-    let text = text.map_err(|error| unreadable(name, &error))?;
+    let text = spine_file::decoding(Bounded::new(source, KEY_IMPORT_BYTES_MAX));
     let (key_bytes, mut failure) = (Cell::new(0), None);
     let mut json = serde_json::Deserializer::from_reader(BufReader::new(KeyText { text, bytes: &key_bytes }));
     let keys = Keys { on_key, key_bytes: &key_bytes, failure: &mut failure };

@@ -9,9 +9,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 
 use super::{ConfigError, Options, at_home};
-use crate::{definitions::encoding, unquoted::toml_error};
+use crate::unquoted::toml_error;
 
 /// Text of a pipe, or the reason why it has none.
 type PipeText = Result<String, Arc<io::Error>>;
@@ -36,10 +37,12 @@ pub(super) fn read(path: &Path) -> Result<Options, ConfigError> {
 fn read_text(path: &Path) -> io::Result<String> {
     let found = fs::metadata(path)?;
     if !found.file_type().is_fifo() {
-        return encoding::read(path);
+        return spine_file::read_text(path, DOCUMENT_BYTES_MAX);
     }
     let mut pipes = PIPES.lock();
-    let text = pipes.entry((found.dev(), found.ino())).or_insert_with(|| Ok(encoding::read(path)?));
+    let text = pipes
+        .entry((found.dev(), found.ino()))
+        .or_insert_with(|| Ok(spine_file::read_text(path, DOCUMENT_BYTES_MAX)?));
     text.clone().map_err(|error| io::Error::new(error.kind(), error))
 }
 

@@ -176,7 +176,7 @@ fn read_secret(path: &Path) -> Result<Secret, ConfigError> {
     let unreadable = |error| wrong(format!("can't read {}: {error}", shown_path(path).display()));
     let checked = owner_only::check(path).map_err(unreadable)?;
     checked.map_err(|error| wrong(error.to_string()))?;
-    let text = crate::definitions::encoding::read_within(path, SMALL_FILE_BYTES_MAX).map_err(unreadable)?;
+    let text = spine_file::read_text(path, SMALL_FILE_BYTES_MAX).map_err(unreadable)?;
     Ok(Secret(text.trim().into()))
 }
 

@@ -34,7 +34,7 @@ impl SourceFile {
             left = left.checked_sub(bytes.len() as u64).ok_or_else(|| {
                 spine_file::too_large("with it, the definition files are", DEFINITIONS_BYTES_MAX)
             })?;
-            super::encoding::decode(bytes)
+            spine_file::decode(&bytes)
         };
         let files: BTreeMap<_, _> =
             paths.into_iter().map(|(at, path)| (at, Self { text: read(&path), path })).collect();

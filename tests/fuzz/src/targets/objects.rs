@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use spine_model::{
     Ignored, Reader,
     catalog::{CheckBody, RegisterBody, ServiceBody},
-    config_entry, encoding,
+    config_entry,
     objects::{AuthMethod, PreparedQuery, Token},
     syntax::{self, Node},
 };
@@ -15,10 +15,10 @@ use crate::seeds;
 
 pub(crate) fn run(input: &[u8]) -> bool {
     let mut streamed = Vec::new();
-    let is_streamed = encoding::decoding(input).and_then(|mut text| text.read_to_end(&mut streamed)).is_ok();
-    let Ok(text) = encoding::decode(input.to_vec()) else { return false };
+    let is_streamed = spine_file::decoding(input).read_to_end(&mut streamed).is_ok();
+    let Ok(text) = spine_file::decode(input) else { return false };
     assert!(is_streamed);
-    // A stream drops further byte-order marks, too.
+    // A stream may drop a second byte-order mark.
     assert!(text.contains('\u{feff}') || streamed == text.as_bytes());
 
     let _ = Reader::REQUEST.read_json::<ServiceBody>(text.as_bytes());
