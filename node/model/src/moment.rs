@@ -1,10 +1,14 @@
 //! Timestamps in the format that Consul clients expect: Go's form of RFC 3339.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use spine_core::WallTime;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Go's zero time, which means that a time isn't set.
 pub const ZERO: &str = "0001-01-01T00:00:00Z";
+/// End of the year 9999, after which the format has no times.
+const LAST_MS: u64 = 253_402_300_799_000;
 
 /// Parses a timestamp. Times before 1970 become 1970.
 pub fn parse(text: &str) -> Option<WallTime> {
@@ -15,27 +19,8 @@ pub fn parse(text: &str) -> Option<WallTime> {
 
 /// Formats a timestamp like Go does in JSON.
 pub fn rfc3339(WallTime(ms): WallTime) -> String {
-    let days = ms / 86_400_000;
-    let second = ms / 1_000 % 86_400;
-    let (year, month, day) = civil(days);
-    let hour = second / 3_600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
-}
-
-/// Converts days since 1970 to a date in the proleptic Gregorian calendar. Years are counted from March, so
-/// that the leap day is the last day of a year.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    let time = UNIX_EPOCH + Duration::from_millis(ms.min(LAST_MS));
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// Field with a timestamp, for `#[serde(with)]`. An empty text and [`ZERO`] mean none.
@@ -89,6 +74,7 @@ mod tests {
             (1_709_251_200, "2024-03-01T00:00:00Z"),
             (4_102_444_800, "2100-01-01T00:00:00Z"),
             (4_107_542_400, "2100-03-01T00:00:00Z"),
+            (u64::MAX / 1_000, "9999-12-31T23:59:59Z"),
         ] {
             assert_eq!(rfc3339(WallTime(seconds * 1_000)), text);
         }

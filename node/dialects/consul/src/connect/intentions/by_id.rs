@@ -38,11 +38,7 @@ impl Record {
     /// Reads a source. The author of a config entry can write anything into these fields, and what has
     /// another form is left out: it would make the whole list unreadable for Go's client.
     pub(super) fn of(destination: &str, source: &Value) -> Self {
-        let time = |field: &str| {
-            let text = moment::rfc3339(moment::parse(source[field].as_str()?)?);
-            // An offset can push a time into the year 10000.
-            (text.len() == moment::ZERO.len()).then_some(text)
-        };
+        let time = |field: &str| moment::parse(source[field].as_str()?).map(moment::rfc3339);
         Self {
             id: id_of(destination, source),
             meta: BTreeMap::deserialize(&source["LegacyMeta"]).unwrap_or_default(),
