@@ -3,7 +3,6 @@
 //! last response.
 
 mod corrections;
-mod forward;
 mod local;
 mod message;
 
@@ -22,6 +21,7 @@ use spine_server::{
     config::HostPort,
     server::{
         datagram::{DatagramSender, DatagramSocket},
+        dns::{DnsForwarder, read_message, write_message},
         gate::Reserves,
     },
 };
@@ -33,9 +33,8 @@ use tokio::{
 
 pub(super) use self::corrections::{KeptResponse, OwnInstance};
 use self::{
-    forward::Forwarders,
     local::LocalDns,
-    message::{HEADER_BYTES, MESSAGE_BYTES_MAX, NXDOMAIN, REFUSED, SERVFAIL, read_message, write_message},
+    message::{HEADER_BYTES, MESSAGE_BYTES_MAX, NXDOMAIN, REFUSED, SERVFAIL},
 };
 use super::{
     host::{Host, Waiting},
@@ -58,6 +57,15 @@ pub(super) enum Transport {
     Tcp,
 }
 
+impl From<Transport> for spine_dns::Transport {
+    fn from(transport: Transport) -> Self {
+        match transport {
+            Transport::Udp => Self::Udp,
+            Transport::Tcp => Self::Tcp,
+        }
+    }
+}
+
 /// Question without what differs each time: see [`message::recognizable`].
 pub(super) type QuestionKey = (Transport, Box<[u8]>);
 
@@ -66,8 +74,8 @@ pub(super) struct DnsRelay {
     host: Arc<Host>,
     local: LocalDns,
     /// DNS ports of the servers, if the options name them.
-    ports: Option<Forwarders>,
-    recursors: Option<Forwarders>,
+    ports: Option<DnsForwarder>,
+    recursors: Option<DnsForwarder>,
     /// Domains that never go to the recursors.
     domains: Vec<String>,
     questions: Arc<Semaphore>,
@@ -95,13 +103,13 @@ impl DnsPorts {
 }
 
 impl DnsRelay {
-    pub(super) fn new(host: Arc<Host>, settings: DnsSettings, rng: &dyn Rng) -> Self {
-        let net = &host.servers.dialer.net;
+    pub(super) fn new(host: Arc<Host>, settings: DnsSettings, rng: &Arc<dyn Rng>) -> Self {
+        let forwarder = |servers| DnsForwarder::new(servers, host.servers.dialer.net.clone(), rng.clone());
         let recursors = Some(settings.recursors).filter(|recursors| !recursors.is_empty());
         Self {
             local: LocalDns::new(&host, rng.bits()),
-            ports: settings.servers.map(|servers| Forwarders::new(net.clone(), servers)),
-            recursors: recursors.map(|recursors| Forwarders::new(net.clone(), recursors)),
+            ports: settings.servers.map(forwarder),
+            recursors: recursors.map(forwarder),
             domains: settings.domains,
             questions: Arc::new(Semaphore::new(AGENT_DNS_QUESTIONS_MAX)),
             recursions: Semaphore::new(AGENT_DNS_RECURSIONS_MAX),
@@ -158,20 +166,20 @@ impl DnsRelay {
     /// Answers the questions of a TCP connection.
     async fn converse(self: &Arc<Self>, mut stream: Box<dyn Stream>) -> io::Result<()> {
         loop {
-            let question = timeout(IDLE_TIME_MAX, read_message(&mut stream)).await??;
+            let question = timeout(IDLE_TIME_MAX, read_message(&mut *stream)).await??;
             let response = match self.of_copy(Transport::Tcp, &question) {
                 None => self.answer(Transport::Tcp, &question).await,
                 response => response,
             };
             match response {
-                Some(response) => write_message(&mut stream, &response).await?,
+                Some(response) => write_message(&mut *stream, &response).await?,
                 None => return Ok(()),
             }
         }
     }
 
     /// Recursors for a question, unless it is in a domain of the cluster.
-    fn recursors_for(&self, question: &[u8]) -> Option<&Forwarders> {
+    fn recursors_for(&self, question: &[u8]) -> Option<&DnsForwarder> {
         self.recursors.as_ref().filter(|_| !self.is_of_cluster(question))
     }
 
@@ -206,7 +214,7 @@ impl DnsRelay {
                 return Some(response);
             }
         }
-        Some(recursors.ask(transport, question).await.unwrap_or_else(|| message::failure(question)))
+        Some(recursors.ask(question, transport.into()).await.unwrap_or_else(|| message::failure(question)))
     }
 
     /// Response of a server, or one from what the agent has last learned.
@@ -262,7 +270,7 @@ impl DnsRelay {
 
     async fn ask_servers(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
         if let Some(ports) = &self.ports {
-            return ports.ask(transport, question).await;
+            return ports.ask(question, transport.into()).await;
         }
         let target = match transport {
             Transport::Udp => format!("{}?transport=udp", path::DNS),
@@ -321,7 +329,7 @@ mod tests {
             ["--join", "127.0.0.1", "--data-dir", place.path().to_str().unwrap(), "--recursors", &recursor];
         let settings = crate::options::tests::parse(&line).unwrap();
         let host = crate::open_host(&settings, &World::real()).await.unwrap();
-        let relay = Arc::new(DnsRelay::new(host.into(), settings.dns, &*World::real().rng));
+        let relay = Arc::new(DnsRelay::new(host.into(), settings.dns, &World::real().rng));
         let ask = |_| Box::pin(relay.answer(Transport::Udp, QUESTION));
         let mut questions: Vec<_> = (0..=AGENT_DNS_RECURSIONS_MAX).map(ask).collect();
         let answers: Vec<_> = questions.iter_mut().filter_map(FutureExt::now_or_never).collect();
@@ -334,7 +342,7 @@ mod tests {
         let line = ["--join", "127.0.0.1", "--data-dir", place.path().to_str().unwrap()];
         let settings = crate::options::tests::parse(&line).unwrap();
         let host = crate::open_host(&settings, &World::real()).await.unwrap();
-        let relay = Arc::new(DnsRelay::new(host.into(), settings.dns, &*World::real().rng));
+        let relay = Arc::new(DnsRelay::new(host.into(), settings.dns, &World::real().rng));
         let mut admitted: Vec<_> = (0..AGENT_DNS_QUESTIONS_MAX).map_while(|_| relay.admit()).collect();
         assert_eq!(admitted.len(), AGENT_DNS_QUESTIONS_MAX);
         assert!(relay.admit().is_none());

@@ -285,7 +285,7 @@ impl Agent {
             tasks.spawn(listen::serve(listener, host.gate.clone(), Arc::new(Proxy::new(host.clone()))));
         }
         if let Some(ports) = dns {
-            tasks.spawn(Arc::new(DnsRelay::new(host.clone(), settings.dns, &*world.rng)).serve(ports));
+            tasks.spawn(Arc::new(DnsRelay::new(host.clone(), settings.dns, &world.rng)).serve(ports));
         }
         let calls = Arc::new(HostCalls::new(host.clone()));
         if let Some(listener) = grpc {

@@ -20,7 +20,7 @@ mod corked;
 pub mod datagram;
 mod definitions;
 mod dialects;
-mod dns;
+pub mod dns;
 mod etcd;
 mod first_credentials;
 mod handshakes;

@@ -177,11 +177,7 @@ impl Profile {
 
     /// `None` if no list answers the message.
     fn read(&self, host: &Host, transport: Transport, message: &[u8]) -> Option<ListQuestion<'_>> {
-        let over = match transport {
-            Transport::Udp => spine_dns::Transport::Udp,
-            Transport::Tcp => spine_dns::Transport::Tcp,
-        };
-        let mut question = ServiceQuestion::of(message, over, &self.settings)?;
+        let mut question = ServiceQuestion::of(message, transport.into(), &self.settings)?;
         let token = host.tokens.get(TokenKind::Default);
         if token.is_some() || !self.has_credential {
             return Some(ListQuestion {

@@ -1,9 +1,5 @@
 //! The little that the agent reads and writes of a DNS message.
 
-use std::io;
-
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
 /// Largest UDP message. DNS messages over TCP have the same limit.
 pub(super) const MESSAGE_BYTES_MAX: usize = 65_535;
 /// Bytes of a message's header. A shorter message is none.
@@ -44,19 +40,6 @@ pub(super) fn recognizable(message: &[u8]) -> Option<Box<[u8]>> {
         key.extend(message[end..].iter().take(EDNS_BYTES));
     }
     Some(key.into())
-}
-
-pub(super) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let length = stream.read_u16().await?;
-    let mut message = vec![0; length.into()];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-pub(super) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidData)?;
-    let framed = [&length.to_be_bytes(), message].concat();
-    stream.write_all(&framed).await
 }
 
 /// True if a server couldn't look the name up. An authoritative SERVFAIL is its answer about a link without a copy.

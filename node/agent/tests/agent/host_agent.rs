@@ -212,16 +212,19 @@ async fn dns_questions_reach_a_server_and_the_last_response_is_kept() {
 
     client.send(&question(1)).await.unwrap();
     let (length, relay) = timeout(PATIENCE, dns.recv_from(&mut buffer)).await.unwrap().unwrap();
-    assert_eq!(buffer[..length], question(1));
-    let answer = [question(1), b"10.0.0.7".to_vec()].concat();
-    dns.send_to(&answer, relay).await.unwrap();
+    assert_eq!(buffer[2..length], question(1)[2..], "only the id differs");
+    let answer = |question: &[u8]| [&question[..2], &[0x81], &question[3..], b"10.0.0.7"].concat();
+    let mut of_another_name = answer(&buffer[..length]);
+    of_another_name[13] = b'x';
+    dns.send_to(&of_another_name, relay).await.unwrap();
+    dns.send_to(&answer(&buffer[..length]), relay).await.unwrap();
     let length = timeout(PATIENCE, client.recv(&mut buffer)).await.unwrap().unwrap();
-    assert_eq!(buffer[..length], answer);
+    assert_eq!(buffer[..length], answer(&question(1)));
 
     drop(dns);
     client.send(&question(2)).await.unwrap();
     let length = timeout(PATIENCE, client.recv(&mut buffer)).await.unwrap().unwrap();
-    assert_eq!(buffer[..length], [question(2), b"10.0.0.7".to_vec()].concat());
+    assert_eq!(buffer[..length], answer(&question(2)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,8 +29,10 @@ pub const DNS_ALIASES_MAX: usize = 3;
 pub const DNS_IDLE_MAX: Duration = Duration::from_secs(10);
 /// Questions about other names that wait for a recursor at the same time. Each one has a socket.
 pub const DNS_RECURSIONS_MAX: usize = 256;
-/// Longest time for the answer of one recursor.
-pub const DNS_RECURSION_TIME_MAX: Duration = Duration::from_secs(2);
+/// Longest time for the answer of any recursor. Resolvers ask again after 5 s.
+pub const DNS_RECURSION_TIME_MAX: Duration = Duration::from_millis(4_500);
+/// Time after which the next recursor is asked, too.
+pub const DNS_NEXT_RECURSOR_AFTER: Duration = Duration::from_millis(300);
 /// Host names in the SRV records of one answer whose addresses are looked up and added.
 pub const DNS_TARGETS_MAX: usize = 3;
 /// Longest time for which SRV records wait for these addresses. The client can do without them.

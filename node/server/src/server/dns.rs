@@ -3,7 +3,7 @@
 //! `spine_dns` answers the messages. This module carries them, and passes those about other names on to
 //! recursors.
 
-mod recursor;
+mod forward;
 mod tcp;
 mod udp;
 
@@ -16,15 +16,21 @@ use std::{
 
 use futures::future::join_all;
 use spine_consul::{HostQuestion, ServerTokens, host::DnsProfile};
-use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport, Unresolved, limits::DNS_TARGET_TIME_MAX};
+use spine_dns::{
+    Allowance, AskingHost, Dns, Reply, Transport, Unresolved,
+    limits::{DNS_RECURSIONS_MAX, DNS_TARGET_TIME_MAX},
+};
 use spine_registry::{Registry, registry::Credential};
 use spine_replica::{World, world::net::Listener};
 use tokio::{
-    sync::watch,
+    sync::{Semaphore, watch},
     time::{Instant, timeout},
 };
 
-use self::recursor::Recursors;
+pub use self::{
+    forward::DnsForwarder,
+    tcp::{read_message, write_message},
+};
 use super::{
     ServeError,
     bind::{self, PortListener},
@@ -33,7 +39,7 @@ use super::{
     port::RunningPort,
 };
 use crate::{
-    config::{DnsConfig, Endpoint},
+    config::{DnsConfig, Endpoint, HostPort},
     telemetry::metrics::Metrics,
 };
 
@@ -91,7 +97,9 @@ fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) 
 pub(super) struct Parts {
     /// DNS interface of the registry, once the server is ready.
     dns: OnceLock<Arc<Dns>>,
-    recursors: Recursors,
+    recursors: DnsForwarder,
+    /// Places for the questions that wait for a recursor.
+    recursions: Semaphore,
     allowance: Allowance,
     metrics: Arc<Metrics>,
 }
@@ -113,9 +121,11 @@ pub(super) fn serve(
 
 impl Parts {
     pub(super) fn new(recursors: &[SocketAddr], world: &World, metrics: &Arc<Metrics>) -> Self {
+        let recursors = recursors.iter().map(|it| HostPort::new(it.ip().to_string(), it.port())).collect();
         Self {
             dns: OnceLock::new(),
-            recursors: Recursors::new(recursors, world),
+            recursors: DnsForwarder::new(recursors, world.net.clone(), world.rng.clone()),
+            recursions: Semaphore::new(DNS_RECURSIONS_MAX),
             allowance: Allowance::new(world.rng.bits(), Instant::now()),
             metrics: metrics.clone(),
         }
@@ -188,7 +198,7 @@ impl Parts {
             (None, None) => spine_dns::unavailable(message),
         };
         match reply {
-            Reply::Recurse => match self.recursors.ask(message, transport).await {
+            Reply::Recurse => match self.recurse(message, transport).await {
                 Some(answer) => Reply::Answer(answer),
                 None => spine_dns::unavailable(message),
             },
@@ -197,12 +207,18 @@ impl Parts {
         }
     }
 
+    /// Asks the recursors. `None` if none answers, or if too many questions wait for them.
+    async fn recurse(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let _place = self.recursions.try_acquire().ok()?;
+        self.recursors.ask(question, transport).await
+    }
+
     /// Completes an answer with the addresses that recursors know.
     async fn resolve(&self, unresolved: Unresolved, transport: Transport) -> Vec<u8> {
         let mut asking = Vec::new();
         for question in unresolved.questions() {
             asking.push(async {
-                let answer = self.recursors.ask(question, transport);
+                let answer = self.recurse(question, transport);
                 if unresolved.is_additional() {
                     timeout(DNS_TARGET_TIME_MAX, answer).await.ok()?
                 } else {

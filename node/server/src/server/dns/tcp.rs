@@ -58,7 +58,7 @@ async fn answer_all(
         let received = tokio::select! {
             biased;
             () = stopped(&mut stop) => return,
-            received = timeout(DNS_IDLE_MAX, receive(&mut *stream)) => received,
+            received = timeout(DNS_IDLE_MAX, read_message(&mut *stream)) => received,
         };
         let Ok(Ok(message)) = received else { return };
         let began = port.metrics.now();
@@ -67,7 +67,7 @@ async fn answer_all(
             return;
         };
         port.answered(&answer, began);
-        match timeout(DNS_IDLE_MAX, send(&mut *stream, &answer)).await {
+        match timeout(DNS_IDLE_MAX, write_message(&mut *stream, &answer)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return tracing::debug!(%client, %error, "can't send a DNS answer"),
             Err(_) => return,
@@ -76,7 +76,7 @@ async fn answer_all(
 }
 
 /// Receives a message.
-pub(super) async fn receive(stream: &mut dyn Stream) -> io::Result<Vec<u8>> {
+pub async fn read_message(stream: &mut dyn Stream) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut message = vec![0; length.into()];
     stream.read_exact(&mut message).await?;
@@ -84,7 +84,7 @@ pub(super) async fn receive(stream: &mut dyn Stream) -> io::Result<Vec<u8>> {
 }
 
 /// Sends a message.
-pub(super) async fn send(stream: &mut dyn Stream, message: &[u8]) -> io::Result<()> {
+pub async fn write_message(stream: &mut dyn Stream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     // In one piece, because some clients expect the length and the message in one packet.
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await?;

@@ -87,7 +87,7 @@ async fn recursors_answer_questions_about_other_names() {
     let mut buffer = vec![0; 4_096];
     let (length, server_address) = recursor.recv_from(&mut buffer).await.unwrap();
     assert!(
-        began.elapsed() >= spine_dns::limits::DNS_RECURSION_TIME_MAX.mul_f32(0.9),
+        began.elapsed() >= spine_dns::limits::DNS_NEXT_RECURSOR_AFTER.mul_f32(0.9),
         "the first one is waited for"
     );
     let mut answer = buffer[..length].to_vec();
@@ -119,7 +119,7 @@ async fn questions_that_no_recursor_answers_fail() {
     assert_eq!(id_and_code(&receive(&client).await), (one_too_many, SERVER_FAILURE), "too many wait already");
     assert_eq!(id_and_code(&receive(&client).await).1, SERVER_FAILURE);
     assert!(
-        began.elapsed() >= 2 * spine_dns::limits::DNS_RECURSION_TIME_MAX,
+        began.elapsed() >= spine_dns::limits::DNS_RECURSION_TIME_MAX,
         "the others wait for both recursors"
     );
     server.stop().await.unwrap();
