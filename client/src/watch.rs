@@ -113,7 +113,8 @@ impl WatchRequest {
     }
 
     /// Ends the watch with [`Error::Refused`](crate::Error::Refused) if the credential may read only a part of a
-    /// [`Topic::Keys`], or nothing of it. Otherwise the changes of such keys are left out silently.
+    /// [`Topic::Keys`], or nothing of it. Otherwise the changes of such keys are left out silently. Under
+    /// public discovery, a topic of which nothing may be read is always refused.
     pub fn all_keys(mut self) -> Self {
         self.request.all_keys = true;
         self
