@@ -4,11 +4,15 @@ pub(crate) mod class;
 
 use std::{
     collections::HashMap,
+    mem,
     pin::Pin,
     sync::{Arc, LazyLock},
 };
 
-use axum::{body::Body, extract::Request};
+use axum::{
+    body::{Body, HttpBody as _},
+    extract::Request,
+};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt;
@@ -232,12 +236,18 @@ fn below_hex_mount(path: &str) -> Option<&str> {
 
 /// Handles a request.
 pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<Body> {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
     let is_gzip_accepted = accepts_gzip(&parts.headers);
     let client = client_of(&dialect, &parts);
     let question = agent::rights::RightsQuestion::of(&parts);
     let is_from_agent = parts.headers.contains_key(crate::HOST);
-    let result = handle(dialect.clone(), parts, body).await;
+    let has_short_body = (1..=limits::UNCHECKED_BYTES_MAX as u64).contains(&stated_length(&parts.headers))
+        && !parts.headers.contains_key(header::EXPECT);
+    let result = handle(dialect.clone(), parts, &mut body).await;
+    // A body that is left unread closes the connection, while the client sends its next request there.
+    if has_short_body && !body.is_end_stream() {
+        Box::pin(drain(body)).await;
+    }
     let error_code = result.as_ref().err().filter(|_| is_from_agent).and_then(Failure::error_code);
     let statement = question.and_then(|question| question.answer(&*dialect.registry, &result));
     let reply = result.unwrap_or_else(|failure| forbidden::explained(failure, &*dialect.registry).reply());
@@ -272,7 +282,8 @@ fn client_of(dialect: &Dialect, parts: &Parts) -> Client {
 
 pub(crate) const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 
-async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResult {
+/// Leaves the body in place if the request is answered without it.
+async fn handle(dialect: Arc<Dialect>, parts: Parts, body: &mut Body) -> HandlerResult {
     let whole = parts.uri.path();
     let (path, encoding) =
         below_hex_mount(whole).map_or((whole, Encoding::Base64), |path| (path, Encoding::Hex));
@@ -315,11 +326,11 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     // A snapshot is longer than all other bodies, and is read while it arrives.
     if path == snapshot::PATH && parts.method == http::Method::PUT {
         // Boxed, so that other requests needn't have room for its large state.
-        return Box::pin(snapshot::restore(call, body)).await;
+        return Box::pin(snapshot::restore(call, mem::take(body))).await;
     }
     let meter = || BodyMeter::new(call.dialect.registry.clone(), call.context(Consistency::Stale));
     let _meter;
-    (call.body, _meter) = read_body(body, &call.headers, limit, meter).await?;
+    (call.body, _meter) = read_body(mem::take(body), &call.headers, limit, meter).await?;
     let ignored = call.ignored.clone();
     let reply = if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() {
         Box::pin(handle_costly(call, route, method)).await?
@@ -443,9 +454,7 @@ async fn read_body(
     new_meter: impl Fn() -> BodyMeter,
 ) -> Result<(Bytes, Option<BodyMeter>), Failure> {
     let too_large = |size: u64| Failure::BodyTooLarge { size, limit: limit as u64 };
-    // The body itself doesn't know its length any more.
-    let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
-    let length = length.and_then(|length| length.parse().ok()).unwrap_or(0);
+    let length = stated_length(headers);
     let expects_answer = headers.contains_key(header::EXPECT);
     if length > limit as u64 && (expects_answer || length > (limit * limits::BODY_DRAINED_TIMES) as u64) {
         return Err(too_large(length));
@@ -501,6 +510,12 @@ async fn read_body(
 async fn drain(mut body: Body) {
     let draining = async { while let Some(Ok(_)) = body.frame().await {} };
     let _ = tokio::time::timeout(limits::BODY_TIME_MAX, draining).await;
+}
+
+/// Length of a body by its header, or 0. The body itself doesn't know its length any more.
+fn stated_length(headers: &HeaderMap) -> u64 {
+    let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
+    length.and_then(|length| length.parse().ok()).unwrap_or(0)
 }
 
 async fn to_ui(_call: Call) -> HandlerResult {

@@ -492,3 +492,21 @@ async fn a_server_names_its_port_for_grpc_as_plain_or_with_tls() {
         server.stop().await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_outlasts_a_refusal_that_comes_before_the_body() {
+    let server = start(with_http()).await;
+    for line in ["POST /v1/operator/keyring", "POST /v1/status/leader", "PUT /v1/kv/a?dc=elsewhere"] {
+        let mut stream = TcpStream::connect(server.locations().http.unwrap()).await.unwrap();
+        let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        // Python's clients send the body in a packet of its own. A server that doesn't wait for it answers here.
+        let _ = tokio::time::timeout(Duration::from_millis(300), stream.peek(&mut [0])).await;
+        let next = "{}GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        stream.write_all(next.as_bytes()).await.unwrap();
+        let mut responses = String::new();
+        stream.read_to_string(&mut responses).await.unwrap();
+        assert!(responses.contains("HTTP/1.1 200 OK"), "{line}: {responses}");
+    }
+    server.stop().await.unwrap();
+}
