@@ -10,7 +10,7 @@ use spine_tests::{
 
 use crate::{
     setup::PATIENT,
-    site::{HOST, LAPTOP, SERVERS, Site},
+    site::{HOST, LAPTOP, SERVERS, Site, address},
 };
 
 #[test]
@@ -82,6 +82,32 @@ fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen(
             assert_eq!(site.must(server, "spine policy show app-pay").contains(r#""services/""#), is_chosen);
         }
     });
+}
+
+#[test]
+fn a_server_of_the_previous_release_passes_on_the_announcement_and_the_choice() {
+    let release = release::named("0.7.0");
+    release.binary();
+    namespace::sealed(
+        "upgrade::a_server_of_the_previous_release_passes_on_the_announcement_and_the_choice",
+        || {
+            let mut site = Site::new();
+            for server in SERVERS {
+                downgrade(&mut site, server, &release);
+            }
+            site.found("n1", "");
+            site.add_servers("");
+            site.stop("n3");
+            upgrade(&mut site, "n3");
+            site.start("n3", &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
+            site.until_logged("n3", "· ready");
+
+            let at_old = format!("--context local --addr {}:8502", address("n2"));
+            site.until_printed("n3", &format!("spine upgrade status {at_old}"), "keys need a right");
+            site.must("n3", &format!("spine governance mode writes {at_old}"));
+            site.says(0, "n3", "spine policy list", "keep-mode-writes");
+        },
+    );
 }
 
 /// Release 0.5.0 has another kind of recovery file. CI leaves this out, because each release takes minutes to

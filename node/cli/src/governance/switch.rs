@@ -7,7 +7,10 @@ use spine_client::{
     Client, Error,
     proto::{self as v1, GovernanceMode},
 };
-use spine_core::access::{ANONYMOUS, AccessSettings, Mode};
+use spine_core::{
+    Feature,
+    access::{ANONYMOUS, AccessSettings, Mode},
+};
 use spine_replica::world::clock::{Clock, OsClock};
 
 use crate::{Connection, exit::Failure};
@@ -58,11 +61,13 @@ pub(super) async fn check_servers(
     )))
 }
 
-/// Repeats the choice of the mode `writes` at a server that still expects to leave it when the upgrade becomes final.
-/// A server of release 0.7.0 accepts the choice, but doesn't record it.
+/// Repeats the choice of the mode `writes` at an upgraded server, while others run release 0.7.0. Those accept the
+/// choice but don't record it, so the keys would close when the upgrade becomes final.
 pub(super) async fn record_choice_of_writes(connection: &Connection, client: &Client) -> Result<(), Failure> {
     let servers = diagnoses(connection, client).await;
-    if let Some((member, _)) = servers.iter().find(|(_, server)| server.awaits_public_discovery) {
+    let is_upgraded = |server: &v1::DiagnoseResponse| server.rules_known >= Feature::PublicDiscovery.level();
+    let is_mixed = !servers.iter().all(|(_, server)| is_upgraded(server));
+    if let Some((member, _)) = servers.iter().find(|(_, server)| is_mixed && is_upgraded(server)) {
         let repeat = async {
             let upgraded = connection.client_for_member(client, &member.grpc_address)?;
             upgraded.governance.set_mode(GovernanceMode::Writes, false).await
