@@ -112,6 +112,7 @@ const CORRECTIONS: &[(Feature, &str)] = &[
         Feature::RemoteChecksAvoidLoopback,
         "no name or redirect leads a check from another machine to a server's loopback interface",
     ),
+    (Feature::PublicDiscovery, "--keep-discovery shows no intentions or headers, and applies to every token"),
     (Feature::FutureFloorsEnd, "new credentials work although a leader's clock was once far ahead"),
 ];
 
