@@ -1,5 +1,7 @@
 //! DNS of a server: over datagrams, connections and HTTP, and with recursors.
 
+use std::time::Duration;
+
 use spine_fixtures::wait::until_true;
 use spine_server::{
     config::{HostPort, Options, OrOff},
@@ -226,7 +228,7 @@ async fn places_do_not_wait_long_for_the_addresses_of_their_targets() {
     let began = Instant::now();
     client.send(&places).await.unwrap();
     assert_eq!(id_and_code(&receive(&client).await), (7, 0));
-    let bounds = spine_dns::limits::DNS_TARGET_TIME_MAX..spine_dns::limits::DNS_RECURSION_TIME_MAX;
+    let bounds = spine_dns::limits::DNS_TARGET_TIME_MAX..Duration::from_secs(2);
     assert!(bounds.contains(&began.elapsed()), "{:?}", began.elapsed());
     server.stop().await.unwrap();
 }
