@@ -1,13 +1,10 @@
 """Blocking queries that follow a service. Pure: the caller sends them, and passes the current time."""
 
 from . import split
-from ._queries import WAIT as WAIT
-from ._queries import Queries as Queries
+from ._queries import Queries
 from .instance import Instance
 from .message import Answer
-from .message import Request as Request
-from .operations import health as health
-from .operations import instances_in as instances_in
+from .operations import health, instances_in
 
 
 class Watch(Queries):
