@@ -8,7 +8,7 @@ use crate::{
     pool::Caller,
 };
 
-/// Links by which this cluster imports services, and its exports to others. They need servers of release 0.6.
+/// Links by which this cluster imports services, and its exports to others.
 #[derive(Clone, Debug)]
 pub struct Links(Caller);
 

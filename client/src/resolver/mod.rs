@@ -23,7 +23,7 @@
 //! ([`BreakerPolicy`]). It then gets one request as a probe.
 //!
 //! A resolver without a version follows a split that holds for lookups, as `spine rollout` makes one: each version
-//! gets its share, and [`Resolver::targets`] has the weights for that. That needs servers of release 0.6.
+//! gets its share, and [`Resolver::targets`] has the weights for that.
 //!
 //! For gRPC, [`Balanced`] is a tower service that sends each request to the instance that `pick` returns, and
 //! reports the outcome. [`Resolver::channel`] returns the same as a tonic `Channel`.

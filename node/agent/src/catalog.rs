@@ -16,8 +16,8 @@ pub(super) struct Catalog {
     pub(super) node_created: Index,
     pub(super) instances: BTreeMap<InstanceId, Arc<Instance>>,
     pub(super) checks: BTreeMap<CheckId, Arc<Check>>,
-    /// Rows that were removed on purpose. `None` below feature level 8.
-    pub(super) removed: Option<Removed>,
+    /// Rows that were removed on purpose.
+    pub(super) removed: Removed,
     /// False if rows may be missing here: none were read yet, or the server is newer than this agent.
     pub(super) is_complete: bool,
 }
@@ -26,14 +26,10 @@ impl Catalog {
     pub(super) fn of_state(state: HostState<Value, Value>) -> Self {
         let count = state.instances.len() + state.checks.len();
         let instances = decoded::<Instance>(state.instances).map(|row| (row.service.id.clone(), row));
-        let mut catalog = Self {
-            node_created: state.node_created,
-            instances: instances.collect(),
-            removed: state.removed,
-            ..Self::of_checks(state.checks)
-        };
-        catalog.is_complete = catalog.instances.len() + catalog.checks.len() == count;
-        catalog
+        let checks = decoded::<Check>(state.checks).map(|row| (row.definition.id.clone(), row));
+        let (instances, checks): (BTreeMap<_, _>, BTreeMap<_, _>) = (instances.collect(), checks.collect());
+        let is_complete = instances.len() + checks.len() == count;
+        Self { node_created: state.node_created, instances, checks, removed: state.removed, is_complete }
     }
 
     /// Rows after the changes that a server has sent. `None` if the server has other rows than those: one was
@@ -48,12 +44,6 @@ impl Catalog {
             after.checks.entry(id.clone()).or_insert_with(|| row.clone());
         }
         (expected == Some(digest(after.instances.values(), after.checks.values()))).then_some(after)
-    }
-
-    /// Catalog with these checks alone.
-    pub(super) fn of_checks(rows: Vec<Value>) -> Self {
-        let checks = decoded::<Check>(rows).map(|row| (row.definition.id.clone(), row));
-        Self { checks: checks.collect(), ..Self::default() }
     }
 
     /// True if the servers wait longer for a report to a short TTL check, and leave a miss to the agent.

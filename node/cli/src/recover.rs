@@ -189,6 +189,11 @@ async fn ensure_no_server_runs(world: &World, me: &Survivor) -> Result<(), Failu
                      started again, start them, and nothing is lost; if not, stop that server and compare it (--compare)"
                 )));
             }
+            Err(NoIntroduction::Refused(why)) => {
+                return Err(Failure::GuardFailed(format!(
+                    "a server runs at {address}, the address of a member, and refuses this release: {why}"
+                )));
+            }
             Ok(_) | Err(NoIntroduction::NoAnswer(_)) => {}
         }
     }

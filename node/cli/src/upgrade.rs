@@ -79,35 +79,6 @@ pub(crate) const KEYS_NEED_A_RIGHT: &str = "the mode changes from `writes` to `a
 
 /// Features that change what a running system does, in the operator's words.
 const CORRECTIONS: &[(Feature, &str)] = &[
-    (Feature::SessionsHaveOwners, "request sessions have owners"),
-    (Feature::LeasesHaveCreators, "leases record their creator"),
-    (Feature::ReportsReachOwnChecks, "reports are bound to the instance's own check"),
-    (Feature::HoldsHaveAScope, "one service can't start a hold of all"),
-    (Feature::WorkIsBounded, "bounds on work are replicated"),
-    (Feature::MirrorKeepsSafeguards, "the mirror's held deletions survive its restart"),
-    (Feature::AliasesCopyReadableTexts, "alias checks copy only what their author may read"),
-    (Feature::OperationsAudited, "all actions of operators are audited under their names"),
-    (Feature::DoubledRenewals, "older sessions of Consul's API last twice their TTL"),
-    (Feature::LostLocksAreNotHeld, "a hold doesn't serve a host that has lost a lock"),
-    (Feature::RecentFailuresOutlastHolds, "one recovery doesn't cancel the hold of a growing outage"),
-    (Feature::OwnFailuresAreNotHeld, "a hold doesn't serve an instance that reports a failure"),
-    (Feature::QueuesHaveLockDelays, "native locks and elections honour a lock delay"),
-    (Feature::NewInstancesGetAMinute, "an instance that has never passed stays for a minute"),
-    (Feature::RegistrationsRestartRemoval, "a registration restarts the removal of a critical instance"),
-    (Feature::ShortHeartbeatsCount, "instances with heartbeats of 2 s or less expire"),
-    (Feature::DryRunsNeedOpenMode, "the refusal of a dry run under an enforced mode is replicated"),
-    (
-        Feature::OnlySilenceIsHeld,
-        "a hold serves no instance that was seen to fail, and none after the loss of a zone",
-    ),
-    (Feature::HostsAnnounceShutdown, "the instances of a host that shuts down leave lookups at once"),
-    (Feature::UnheardDrainsLast, "a maintenance that begins while its host is cut off lasts"),
-    (
-        Feature::RegistrationsHaveAReserve,
-        "hosts and instances can register although keys have filled the quota",
-    ),
-    (Feature::SilentHostsLeaveLookups, "a host that loses power leaves lookups within 10 s"),
-    (Feature::AgentsReportMisses, "TTL checks under 10 s outlast their agent's change of server"),
     (
         Feature::RemoteChecksAvoidLoopback,
         "no name or redirect leads a check from another machine to a server's loopback interface",
@@ -224,8 +195,8 @@ mod tests {
 
     #[test]
     fn the_report_names_only_the_corrections_that_are_still_to_come() {
-        let printed = lines(v1::UpgradeStatusResponse { rules: 8, next_rules: 9, ..Default::default() });
-        assert_eq!(printed[3], "once final: older sessions of Consul's API last twice their TTL");
-        assert!(!printed.concat().contains("request sessions"), "{printed:?}");
+        let printed = lines(v1::UpgradeStatusResponse { rules: 10, next_rules: 11, ..Default::default() });
+        assert!(printed[4].starts_with("once final: --keep-discovery shows no intentions"), "{printed:?}");
+        assert!(corrections(11, 11).is_empty());
     }
 }

@@ -164,7 +164,7 @@ pub(crate) struct LogBounds {
 }
 
 impl LogBounds {
-    /// Bounds under a quota. `is_short` is true since [`ShortChangeLog`](crate::Feature::ShortChangeLog).
+    /// Bounds under a quota. `is_short` is true since feature level 8.
     pub(crate) fn new(quota: u64, is_short: bool) -> Self {
         let bytes = limits::LOG_BYTES_MAX * quota / limits::STATE_BYTES_MAX;
         if is_short {

@@ -10,7 +10,7 @@ use bincode::Options;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::formats::{EncodedEntry, Entry1, Entry2};
-use crate::{command::Entry, feature::Feature, limits};
+use crate::{command::Entry, limits};
 
 /// Newest format of entries that this release reads and writes.
 pub const ENTRY_FORMAT: u16 = 2;
@@ -41,16 +41,10 @@ fn options() -> impl Options {
         .reject_trailing_bytes()
 }
 
-/// Encodes an entry in the format that belongs to the feature level in force.
-pub fn encode_entry(entry: &Entry, level: u32) -> Vec<u8> {
-    let format =
-        if level < Feature::EntriesHoldAuthorizations.level() { REQUEST_FORMAT } else { ENTRY_FORMAT };
-    let mut bytes = format.to_le_bytes().to_vec();
-    let encoded = if format == REQUEST_FORMAT {
-        options().serialize_into(&mut bytes, &EncodedEntry::format_1(entry))
-    } else {
-        options().serialize_into(&mut bytes, &EncodedEntry::format_2(entry))
-    };
+/// Encodes an entry.
+pub fn encode_entry(entry: &Entry) -> Vec<u8> {
+    let mut bytes = ENTRY_FORMAT.to_le_bytes().to_vec();
+    let encoded = options().serialize_into(&mut bytes, &EncodedEntry::format_2(entry));
     encoded.expect("an entry within its bounds can be encoded");
     bytes
 }

@@ -59,8 +59,6 @@ pub struct Sessions {
     pub(crate) outcome_needs: Table<(SessionId, u64), Arc<[Need]>>,
     /// Owners, since level 8.
     pub(crate) owners: Table<SessionId, Owner>,
-    /// Owners at older feature levels. They aren't replicated, so no entry's result may depend on them.
-    pub(crate) local_owners: Tree<SessionId, Owner>,
     by_deadline: Tree<(Time, SessionId), ()>,
 }
 
@@ -72,7 +70,7 @@ impl Sessions {
 
     /// Owner of an open session, if this server knows it.
     pub(crate) fn owner(&self, id: SessionId) -> Option<&Owner> {
-        self.owners.get(&id).or_else(|| self.local_owners.get(&id))
+        self.owners.get(&id)
     }
 
     /// Needs that are stored with the outcome of a request.
@@ -143,7 +141,6 @@ impl Sessions {
     pub(crate) fn close(&mut self, id: SessionId, deadline: Time) {
         self.rows.remove(&id);
         self.owners.remove(&id);
-        self.local_owners.remove(&id);
         self.by_deadline.remove(&(deadline, id));
         self.forget(id, u64::MAX);
     }

@@ -44,7 +44,7 @@
 //! | `etcd/` | nested transactions, announced members and alarms; `state/nested_txn.rs` and `state/etcd.rs` apply them |
 //! | `member.rs` | servers, and which of them are lost |
 //! | `query.rs`, `query/`, `event.rs`, `touched.rs`, `change_log.rs` | queries; events, their topics, and the newest of them. Lists of services (`query/summaries.rs`) read groups of like instances and the failing checks, not each instance |
-//! | `feature.rs`, `rules.rs` | the table of features and their levels; raising the level |
+//! | `feature.rs`, `rules.rs`, `replay.rs` | the features that wait for a final upgrade; raising the level; the older features, which only the replay of old entries asks for |
 //! | `access/` | who may access what: needs of commands, owners, rules, the authorizer, the tables of credentials, the check at apply |
 //! | `identity/` | invitations, identities, the cluster's sealed CA, and rotations (`keys.rs`); `state/identity.rs` applies their changes |
 //! | `audit/` | the audit trail: records of the requests that changed something, and their hash chain |
@@ -94,6 +94,7 @@ pub mod mirror;
 pub mod outcome;
 pub mod query;
 pub mod regex_bounds;
+mod replay;
 pub mod rules;
 pub mod secret;
 mod sharing;
@@ -128,9 +129,9 @@ pub use self::{
         Rejection, RejectionRow, Renewed, SecretDone, Unmet,
     },
     query::*,
-    rules::RULES_KNOWN,
+    rules::{RULES_KNOWN, RULES_MIN},
     secret::{DataKey, Secret, SecretVersion},
-    state::{Batch, ExtensionBatch, ExtensionCursor, Hold, Restoration, State, StateMemory},
+    state::{Batch, ExtensionBatch, ExtensionCursor, Hold, State, StateMemory},
     stored::{ConfigEntry, ConfigKind, DiscoveryChain, PreparedQuery, StoredDone, StoredItem, StoredRow},
     time::{Time, Ttl, WallTime, span},
     timeline::{CountSeries, InstanceCounts},

@@ -26,11 +26,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{Txn, TxnOp},
-    feature::Feature,
+    command::Txn,
     id::{Index, Key, LeaseId, Revision},
     kv::KeyRange,
-    limits,
     time::WallTime,
 };
 
@@ -254,25 +252,6 @@ pub struct MirrorStart {
 }
 
 impl MirrorUpdate {
-    /// Newest feature that the request needs.
-    pub(crate) fn feature(&self) -> Feature {
-        let is_large =
-            |op: &TxnOp| matches!(op, TxnOp::Put(put) if put.value.len() > limits::VALUE_BYTES_MAX);
-        match self {
-            Self::Copy { txn, .. } if txn.ops().any(is_large) => Feature::MirrorCopiesLargeValues,
-            Self::Skip { .. } => Feature::MirrorSkipsNumbers,
-            Self::Start(_)
-            | Self::Copy { .. }
-            | Self::Report { .. }
-            | Self::BeginCutover(_)
-            | Self::FinishCutover { .. }
-            | Self::End => Feature::Mirror,
-            Self::Remember { .. } | Self::Confirm { .. } | Self::ForceCutover(_) => {
-                Feature::MirrorKeepsSafeguards
-            }
-        }
-    }
-
     /// Prefixes whose owner the request may set, or about whose deletions it decides.
     pub(crate) fn prefixes(&self) -> &[Key] {
         match self {

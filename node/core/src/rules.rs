@@ -4,7 +4,7 @@
 //! During an upgrade, servers of two releases apply the same log and must reach the same state. So the effect
 //! of an entry depends on the *feature level in force*, a number in the state, and never on the release of
 //! the server. A release that adds a command or changes the effect of one brings a new level. [`Feature`]
-//! lists what each level has.
+//! lists what the levels above [`RULES_MIN`] have. Entries of lower levels are only replayed (`replay.rs`).
 //!
 //! An entry raises the level ([`Command::RulesRaise`]) once the upgrade is final: either every server has
 //! supported the new level for some days, or an operator has finished the upgrade. Until then, commands of
@@ -16,7 +16,7 @@
 //! the level in force doesn't have.
 
 use crate::{
-    command::{Command, Entry, Renewal},
+    command::{Command, Entry},
     event::Change,
     feature::Feature,
     outcome::{Outcome, Rejection},
@@ -27,6 +27,8 @@ use crate::{
 
 /// Highest feature level that this release supports.
 pub const RULES_KNOWN: u32 = Feature::NEWEST.level();
+/// Lowest feature level at which this release serves: the highest one of the release before it.
+pub const RULES_MIN: u32 = 10;
 
 impl Entry {
     /// Feature level that the entry raises and this release doesn't support. A server that applied the entry
@@ -40,29 +42,20 @@ impl Entry {
 }
 
 impl State {
+    /// True if the feature level is below [`RULES_MIN`]. Such a state is replayed, and serves no client.
+    pub fn awaits_migration(&self) -> bool {
+        self.feature_level < RULES_MIN
+    }
+
     /// Checks that the feature level in force supports a command.
     ///
     /// # Errors
     /// [`Rejection::RulesTooLow`], which names the servers to be upgraded.
     pub fn admits(&self, command: &Command) -> Result<(), Rejection> {
-        self.require_level(command.rules())
-    }
-
-    /// Checks that the feature level in force supports a renewal.
-    ///
-    /// # Errors
-    /// As for [`admits`](Self::admits).
-    pub fn admits_renewal(&self, renewal: &Renewal) -> Result<(), Rejection> {
-        self.require_level(renewal.feature().level())
-    }
-
-    fn require_level(&self, needed: u32) -> Result<(), Rejection> {
-        if needed <= self.rules() {
-            return Ok(());
-        }
-        let older = self.members().filter(|member| member.rules < needed);
+        let Some(lacking) = command.feature().filter(|feature| !self.has(*feature)) else { return Ok(()) };
+        let older = self.members().filter(|member| member.rules < lacking.level());
         Err(Rejection::RulesTooLow {
-            needed,
+            needed: lacking.level(),
             current: self.rules(),
             older: older.map(|member| (member.name.clone(), member.version.clone())).collect(),
         })
@@ -104,14 +97,8 @@ impl State {
     /// Runs the migrations of the levels after the present one, and puts `level` in force.
     fn begin_levels_up_to(&mut self, w: &mut Writer, level: u32) {
         let begun = self.feature_level + 1..=level;
-        if begun.contains(&Feature::ClientCommandsInterpreted.level()) {
-            self.begin_level_3();
-        }
-        if begun.contains(&Feature::SessionsHaveOwners.level()) {
-            self.end_sessions();
-        }
-        if begun.contains(&Feature::LostLocksAreNotHeld.level()) {
-            self.record_present_lock_holders();
+        if self.awaits_migration() {
+            self.migrate_past_levels(w, level.min(RULES_MIN));
         }
         if begun.contains(&Feature::PublicDiscovery.level()) {
             for row in self.begin_public_discovery(w.index) {
@@ -122,8 +109,5 @@ impl State {
             self.replace_future_floor(w.wall);
         }
         self.feature_level = level;
-        if begun.contains(&Feature::OnlySilenceIsHeld.level()) {
-            self.forget_observed_failures(w);
-        }
     }
 }

@@ -63,7 +63,6 @@ pub use self::{
     extension::{ExtensionBatch, ExtensionCursor},
     hold::Hold,
     memory::StateMemory,
-    restore_plan::Restoration,
 };
 use self::{
     host_timing::TimingMark, lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays,
@@ -79,7 +78,6 @@ use crate::{
     deadline::{DeadlineKey, Deadlines},
     dedup::Sessions,
     event::{Change, Delta, Event, Topic},
-    feature::Feature,
     health::{CheckFailures, Health},
     id::{CheckKey, Index, InstanceKey, LeaseId, NodeName, Revision, ServiceName},
     kv::{Kv, OpenRevision},
@@ -88,6 +86,7 @@ use crate::{
     link::Links,
     member::Liveness,
     outcome::{Applied, Outcome, Rejection},
+    replay,
     secret::Secrets,
     stored::Stored,
     table::Table,
@@ -180,7 +179,7 @@ impl Default for State {
         Self {
             index: Index(0),
             time: Time(0),
-            feature_level: Feature::Base.level(),
+            feature_level: replay::FIRST_LEVEL,
             quota: None,
             settings: ClusterSettings::default(),
             kv: Kv::default(),
@@ -246,7 +245,7 @@ impl State {
             batch.events.extend(events);
         }
         // An entry without requests keeps nobody waiting, so it drops as many versions as a full one.
-        let is_idle = entry.requests.is_empty() && self.has(Feature::IdleEntriesSweepMore);
+        let is_idle = entry.requests.is_empty() && self.had(replay::IDLE_ENTRIES_SWEEP_MORE);
         let changes = if is_idle { limits::ENTRY_REQUESTS_MAX } else { batch.events.len() };
         let archived = self.kv.archive(self.sweep_budget(changes));
         self.kv.sweep(self.sweep_budget(changes + archived));
@@ -261,7 +260,7 @@ impl State {
     /// than it makes, so that the sweep keeps up with any load. A rewritten key leaves two rows to drop: its
     /// old version and its entry in `revisions`.
     fn sweep_budget(&self, changes: usize) -> usize {
-        let pace = if self.has(Feature::SweepFollowsWrites) { 2 * changes } else { 0 };
+        let pace = if self.had(replay::SWEEP_FOLLOWS_WRITES) { 2 * changes } else { 0 };
         (limits::COMPACT_VERSIONS_PER_ENTRY + pace).min(limits::COMPACT_VERSIONS_MAX)
     }
 
@@ -273,8 +272,8 @@ impl State {
         };
         self.index = self.index.next();
         let mut w = Writer::new(self.index, self.time, wall);
-        w.archives_later = self.has(Feature::DeletesArchiveLater);
-        w.extends_backlog = self.has(Feature::LargeDeletionsAlwaysWait);
+        w.archives_later = self.had(replay::DELETES_ARCHIVE_LATER);
+        w.extends_backlog = self.had(replay::LARGE_DELETIONS_ALWAYS_WAIT);
         // A request that the session check rejects isn't recorded and doesn't extend the session.
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
@@ -406,7 +405,7 @@ impl State {
 
     /// Appends events to the change log and updates the indexes of their topics.
     fn record(&mut self, events: &[Event]) {
-        let bounds = LogBounds::new(self.quota(), self.has(Feature::ShortChangeLog));
+        let bounds = LogBounds::new(self.quota(), self.had(replay::SHORT_CHANGE_LOG));
         self.changes.append(events, bounds, &self.kv);
         for event in events {
             for topic in event.change.topics() {
@@ -422,7 +421,7 @@ impl State {
     /// Converts a topic to the form in which its index is stored. Before feature level 3, names were compared
     /// with regard to case.
     fn topic_key(&self, topic: Topic) -> Topic {
-        if self.has(Feature::NamesIgnoreCase) { topic.folded() } else { topic }
+        if self.had(replay::NAMES_IGNORE_CASE) { topic.folded() } else { topic }
     }
 
     /// Moves the topics of removed nodes and services to the removed topics, of which a bounded number is
@@ -461,7 +460,7 @@ impl State {
 
     /// True if a node with this name exists, so that its topics are still in use.
     fn has_node(&self, name: &NodeName) -> bool {
-        if self.has(Feature::NamesIgnoreCase) {
+        if self.had(replay::NAMES_IGNORE_CASE) {
             self.catalog.node_called(name).is_some()
         } else {
             self.catalog.node(name).is_some()
@@ -476,7 +475,7 @@ impl State {
     /// True if both names mean the same service. Before feature level 3, names were compared with regard to
     /// case.
     pub(crate) fn is_same_service(&self, name: &ServiceName, asked: &ServiceName) -> bool {
-        name == asked || (self.has(Feature::NamesIgnoreCase) && name.folded() == asked.folded())
+        name == asked || (self.had(replay::NAMES_IGNORE_CASE) && name.folded() == asked.folded())
     }
 
     /// Instances of a service, by node and id.

@@ -7,7 +7,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use spine_core::{
-    AllPreparedQueries, Command, Feature, PreparedQuery, Query, Rejection, StoredRow, Ttl, WallTime,
+    AllPreparedQueries, Command, PreparedQuery, Query, Rejection, StoredRow, Ttl, WallTime,
     access::{Access, Mode, Need, Resource},
     identity::IdentityChange,
     link::{AllLinks, LinkChange, LinkView, NewLink},
@@ -126,13 +126,6 @@ impl Links {
     fn check(&self, request: &v1::AddLinkRequest, keep: Ttl) -> Result<Invitation, Rejection> {
         let state = self.registry.hub().newest();
         let invalid = |text: String| Rejection::Invalid(text.into());
-        if !state.has(Feature::Links) {
-            return Err(Rejection::RulesTooLow {
-                needed: Feature::Links.level(),
-                current: state.rules(),
-                older: Vec::new(),
-            });
-        }
         NewLink::check_terms(&request.name, keep)?;
         if request.name.eq_ignore_ascii_case(&self.registry.status().datacenter) {
             return Err(invalid(format!(

@@ -22,40 +22,16 @@ const LOOK_INTERVAL: Duration = Duration::from_hours(1);
 pub(crate) const WAY_BACK: &str = "restart clients that watch when you move them back: the old registry \
     stays silent about numbers from Spine";
 
-/// Result of an attempt to skip.
-#[derive(Clone, Copy)]
-pub(crate) struct Skip {
-    position: OldPosition,
-    /// False until the upgrade is final.
-    is_done: bool,
-}
-
-impl Skip {
-    /// Asks Spine to continue above the old registry's present number. `roots` are prefixes that the mirror
-    /// may read there.
-    pub(crate) async fn attempt(
-        old: &dyn OldKeyStore,
-        spine: &dyn SpineKeyStore,
-        roots: &[Key],
-    ) -> Result<Self> {
-        let position = old.newest(roots).await?;
-        Ok(Self { position, is_done: spine.skip(position).await? })
-    }
-
-    /// Description for the operator.
-    pub(crate) fn note(self) -> String {
-        let counter = match self.position {
-            OldPosition::Index(_) => "index",
-            OldPosition::Revision(_) => "revision",
-        };
-        if self.is_done {
-            return format!("Spine's {counter} is above the old registry's ({})", self.position.number());
-        }
-        format!(
-            "Spine's {counter} can't skip the old registry's until the upgrade is final, so clients that watch may miss \
-             changes: run `spine upgrade finalize` while the mirror runs, or restart these clients"
-        )
-    }
+/// Makes Spine continue above the old registry's present number, and returns a note for the operator. `roots` are
+/// prefixes that the mirror may read there.
+pub(crate) async fn skip(old: &dyn OldKeyStore, spine: &dyn SpineKeyStore, roots: &[Key]) -> Result<String> {
+    let position = old.newest(roots).await?;
+    spine.skip(position).await?;
+    let counter = match position {
+        OldPosition::Index(_) => "index",
+        OldPosition::Revision(_) => "revision",
+    };
+    Ok(format!("Spine's {counter} is above the old registry's ({})", position.number()))
 }
 
 /// Repeats the skip for as long as the mirror runs.
@@ -87,12 +63,11 @@ impl<'a> Skipper<'a> {
     }
 
     async fn attempt(&mut self) {
-        let problem = match Skip::attempt(self.old, self.spine, self.roots).await {
-            Ok(skip) if skip.is_done => {
-                tracing::info!("{}", skip.note());
+        let problem = match skip(self.old, self.spine, self.roots).await {
+            Ok(note) => {
+                tracing::info!("{note}");
                 None
             }
-            Ok(skip) => Some(skip.note()),
             Err(error) => Some(format!("can't skip the old registry's numbers: {error}; trying again")),
         };
         if let Some(problem) = problem.as_ref().filter(|_| problem != self.problem) {

@@ -13,8 +13,8 @@ pub(crate) trait RecordStore: Send + Sync {
     /// Reads the record, which must exist.
     async fn record(&self) -> Result<Record>;
 
-    /// Stores a safeguard. Returns false if the cluster can't, because its upgrade isn't final.
-    async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<bool>;
+    /// Stores a safeguard.
+    async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<()>;
 
     /// Cluster time in milliseconds. Mirrors on different machines agree on it, whatever their clocks say.
     fn now(&self) -> u64;
@@ -46,13 +46,11 @@ pub(crate) struct Slot<'a> {
     pub(crate) subject: Subject,
     wanted: Safeguard,
     is_stored: bool,
-    /// True if a record had another safeguard. Clearing `is_stored` instead would advise an upgrade.
-    is_outdated: bool,
 }
 
 impl<'a> Slot<'a> {
     pub(crate) fn new(store: &'a dyn RecordStore, subject: Subject) -> Self {
-        Self { store, subject, wanted: Safeguard::default(), is_stored: false, is_outdated: false }
+        Self { store, subject, wanted: Safeguard::default(), is_stored: false }
     }
 
     /// Stores the safeguard, unless Spine has it already.
@@ -70,10 +68,11 @@ impl<'a> Slot<'a> {
         if let Some(plan) = plan.filter(|_| wanted.plan != self.wanted.plan) {
             tracing::warn!("held until `spine mirror confirm {plan}`: {}", wanted.summary);
         }
-        if std::mem::take(&mut self.is_outdated) || !self.is_stored || wanted != self.wanted {
+        if !self.is_stored || wanted != self.wanted {
             self.wanted = wanted;
             self.is_stored = false;
-            self.is_stored = self.store.remember(&self.subject, &self.wanted).await?;
+            self.store.remember(&self.subject, &self.wanted).await?;
+            self.is_stored = true;
         }
         Ok(())
     }
@@ -81,14 +80,7 @@ impl<'a> Slot<'a> {
     /// Makes the next save write again if the record has another safeguard. A restore of Spine brings back an
     /// older one, and the mirror keeps running if its lease is in the backup.
     pub(crate) fn compare_with(&mut self, record: &Record) {
-        self.is_outdated |= record.safeguards.by_subject.get(&self.subject) != Some(&self.wanted);
-    }
-
-    /// Note about a plan that Spine can't store, and so can't show.
-    pub(crate) fn unstored_plan(&self) -> Option<String> {
-        (self.wanted.plan.is_some() && !self.is_stored).then(|| {
-            format!("held: {}; to confirm that, run `spine upgrade finalize` first", self.wanted.summary)
-        })
+        self.is_stored &= record.safeguards.by_subject.get(&self.subject) == Some(&self.wanted);
     }
 }
 

@@ -31,7 +31,7 @@ use spine_core::stored::{ChainPart, ConfigEntry, ConfigKind};
 
 pub use self::{
     check::Check,
-    dormant::{dormant_fields, new_fields},
+    dormant::dormant_fields,
     ignored::ignored_fields,
     names::{fields_of_block, is_opaque},
 };

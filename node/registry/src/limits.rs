@@ -67,8 +67,7 @@ pub const SNAPSHOTS_SENT_MAX: usize = 4;
 pub const RESTORED_FILE_QUOTAS: u64 = 2;
 /// Longest time for which a command of a restore is repeated while there is no leader.
 pub const RESTORE_RETRIES_TIME_MAX: Duration = Duration::from_secs(30);
-/// Longest time for which such a command is repeated while a server is overloaded, or while a cluster below
-/// feature level 9 is full.
+/// Longest time for which such a command is repeated while a server is overloaded.
 pub const RESTORE_ROOM_WAIT_MAX: Duration = Duration::from_mins(10);
 /// Longest time for which a restore waits while the leader removes no old versions of keys.
 pub const RESTORE_HISTORY_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -66,7 +66,7 @@ const NODE: u64 = 1;
 impl Local {
     /// Creates an empty registry on a node with this name.
     pub fn new(name: NodeName) -> Self {
-        let state = State::new();
+        let state = State::new().with_newest_rules();
         let wall = Arc::<AtomicU64>::default();
         let clock = wall.clone();
         let read_clock = move || WallTime(clock.load(Ordering::Relaxed));

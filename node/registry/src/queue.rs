@@ -45,10 +45,9 @@ use std::{fmt::Display, sync::Arc};
 
 use bytes::Bytes;
 use spine_core::{
-    Applied, Command, Compare, Delete, Dialect, Feature, GetKey, Guard, Interest, Key, KeyQueue, KeyRange,
-    KvRow, LeaseId, Locking, NoDataKeyAhead, OneLease, OpDone, Operand, Outcome, PlaceInQueue, Put,
-    QueuePlace, QueuePosition, ReadKeys, Rejection, Relation, Repeat, Revision, RoomInQueue, Topic, Ttl, Txn,
-    TxnOp,
+    Applied, Command, Compare, Delete, Dialect, GetKey, Guard, Interest, Key, KeyQueue, KeyRange, KvRow,
+    LeaseId, Locking, NoDataKeyAhead, OneLease, OpDone, Operand, Outcome, PlaceInQueue, Put, QueuePlace,
+    QueuePosition, ReadKeys, Rejection, Relation, Repeat, Revision, RoomInQueue, Topic, Ttl, Txn, TxnOp,
 };
 use tokio::{task::JoinHandle, time::Instant};
 
@@ -392,10 +391,8 @@ impl PlaceAttempt {
     }
 
     fn has_lock_delay(&self) -> Result<bool, Error> {
-        let view = own_view(&self.registry);
-        let terms = view.ask(&OneLease(self.lease))?.value.and_then(|lease| lease.terms);
-        let is_honoured = view.rules() >= Feature::QueuesHaveLockDelays.level();
-        Ok(is_honoured && terms.is_some_and(|terms| terms.lock_delay > Ttl(0)))
+        let terms = own_view(&self.registry).ask(&OneLease(self.lease))?.value.and_then(|lease| lease.terms);
+        Ok(terms.is_some_and(|terms| terms.lock_delay > Ttl(0)))
     }
 
     /// Returns the rejection that names a data key before the place, which would never become the first.

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use spine_core::{
     Command, State,
-    state::restore_plan::{PlanError, Planner, SavedState, Survey, is_for_lack_of_room},
+    state::restore_plan::{PlanError, Planner, SavedState, Survey},
 };
 use tokio::{
     task::spawn_blocking,
@@ -182,9 +182,7 @@ async fn execute(registry: &dyn Registry, cx: &Context, command: &Command) -> Re
         let Err(error) = proposed.and_then(|applied| Ok(applied.result?)) else {
             return Ok(());
         };
-        let lacks_room = matches!(&error, Error::Overloaded { .. })
-            || matches!(&error, Error::Refused(rejection) if is_for_lack_of_room(rejection));
-        let is_repeated = if lacks_room {
+        let is_repeated = if matches!(error, Error::Overloaded { .. }) {
             last_answer = Instant::now();
             began.elapsed() < limits::RESTORE_ROOM_WAIT_MAX
         } else {

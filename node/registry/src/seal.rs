@@ -267,13 +267,6 @@ impl SealKeys {
         sealed
     }
 
-    /// Seals the private key of a CA root in the form that release 0.3.0 reads.
-    pub fn seal_for_0_3(&self, by: &SecretKey, root_id: &str, plain: &[u8]) -> Vec<u8> {
-        let mut sealed = vec![WITHOUT_KEY_ID];
-        sealed.extend(by.encrypt(&*self.bits, plain, root_id.as_bytes()));
-        sealed
-    }
-
     /// Opens a sealed key.
     ///
     /// # Errors
@@ -430,7 +423,8 @@ mod tests {
     #[test]
     fn a_ca_key_of_release_0_3_opens_with_any_key_of_the_server() {
         let old = keys(&[7]);
-        let sealed = old.seal_for_0_3(old.newest().unwrap(), "r", b"private");
+        let sealed =
+            [vec![WITHOUT_KEY_ID], old.newest().unwrap().encrypt(&*old.bits, b"private", b"r")].concat();
         assert_eq!((sealed[0], sealing_key(&sealed)), (1, None));
         assert_eq!(keys(&[8, 7]).open(Sealed::CaKey("r"), &sealed).unwrap(), b"private");
         assert!(keys(&[8]).open(Sealed::CaKey("r"), &sealed).is_err());

@@ -321,10 +321,7 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
     }
     // The updates are this server's own, so they don't name the operator.
     let record = Command::Operation(spine_core::Operation::RotateSeal);
-    if record.rules() <= view.rules() {
-        let cx = Context { request: None, ..cx.clone() };
-        registry.propose(&cx, record).await?.result?;
-    }
+    registry.propose(&Context { request: None, ..cx.clone() }, record).await?.result?;
     // Whoever got hold of the old sealing key and of old data can't read what is written from now on. This
     // comes first: once all keys are sealed again, a repeated request finds nothing left to do.
     let newest = registry.read(&own, &SealedKeys, None).await?.value.newest_data_key;

@@ -229,11 +229,6 @@ impl View {
         crate::pace::Pace::new(self.state.catalog().node_count(), servers)
     }
 
-    /// Feature level in force.
-    pub fn rules(&self) -> u32 {
-        self.state.rules()
-    }
-
     /// Revision of the key/value store.
     pub fn revision(&self) -> Revision {
         self.state.revision()

@@ -248,6 +248,9 @@ impl Duties {
         if self.command_pending {
             return None;
         }
+        if view.state.awaits_migration() {
+            return Some(Command::RulesRaise(self.level_raiser.first(view.state)));
+        }
         if let Some(gone) = removed_member(view) {
             return Some(Command::MemberRemove(gone));
         }
@@ -269,8 +272,8 @@ impl Duties {
         if let Some(command) = self.forgetting.due(view.state, view.wall, view.now) {
             return Some(command);
         }
-        if let Some(quota) = self.quota_change(view) {
-            return Some(Command::QuotaSet(quota));
+        if self.quota != Quota(view.state.quota()) {
+            return Some(Command::QuotaSet(self.quota.0));
         }
         if self.may_pulse(view) {
             self.pulsed = Some((view.now, view.time));
@@ -282,22 +285,16 @@ impl Duties {
 
     /// Adds the mode of a new cluster to its first command, so that no client writes before it is in force.
     fn with_governance(&self, command: Command, view: View<'_>) -> Duty {
-        let first_level = match command {
-            Command::RulesRaise(rules) if view.state.index() == Index(0) => rules,
-            _ => 0,
+        let settings = match command {
+            Command::RulesRaise(level) if view.state.index() == Index(0) => {
+                self.governance.first_settings(level)
+            }
+            _ => None,
         };
-        let settings = self.governance.first_settings(first_level);
-        match settings.filter(|settings| first_level >= settings.rules()) {
+        match settings {
             Some(settings) => Duty::Begin(vec![command, settings]),
             None => Duty::Propose(command),
         }
-    }
-
-    /// Configured quota, if another one is in force and all servers can handle the change.
-    fn quota_change(&self, view: View<'_>) -> Option<u64> {
-        let Quota(quota) = self.quota;
-        let is_admitted = || view.state.admits(&Command::QuotaSet(quota)).is_ok();
-        (quota != view.state.quota() && is_admitted()).then_some(quota)
     }
 
     /// Number of pulses for the next entry of them: see [`TIME_PER_PULSE`].

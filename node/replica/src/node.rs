@@ -532,7 +532,7 @@ impl Node {
         };
         let (stop_keeping, stop) = oneshot::channel();
         let member = settings.member(&identity);
-        let announcing = announce(registry.clone(), member, settings.addresses.clone(), consensus.applied());
+        let announcing = announce(registry.clone(), member, settings.addresses.clone());
         let tasks = NodeTasks {
             announcing: Some(fatal.spawn("announcing this node", announcing)),
             _watching: fatal.spawn("watching Raft", watch_raft(consensus.clone(), fatal.clone())),

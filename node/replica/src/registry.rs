@@ -273,12 +273,7 @@ impl NodeRegistry {
             requester.trace = Some(write);
             TracedWrite::begin(request, Some(write.span), &command)
         });
-        let request = Box::new(Request {
-            // Read by leaders of releases up to 0.3.
-            authorization: requester.author().into(),
-            id: cx.request,
-            ..Request::internal(command)
-        });
+        let request = Box::new(Request { authorization: requester.author().into(), id: cx.request, command });
         let applied = self.submit_own(request, requester, cx.deadline).await;
         self.end_trace(traced, applied.as_ref().ok());
         applied
@@ -477,7 +472,7 @@ impl Registry for NodeRegistry {
                 let index = index?;
                 let mut applied = self.consensus.applied();
                 let reached =
-                    timeout_at(cx.deadline, applied.wait_for(|applied| applied.reaches(index))).await;
+                    timeout_at(cx.deadline, applied.wait_for(|applied| applied.serves(index))).await;
                 match reached {
                     Ok(Ok(_)) => Ok(self.hub.newest()),
                     Ok(Err(_)) => Err(Error::ShuttingDown),

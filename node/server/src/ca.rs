@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use spine_core::{CaRoot, CaRoots, Command, Dialect, Feature, Outcome};
+use spine_core::{CaRoot, CaRoots, Command, Dialect, Outcome};
 use spine_registry::{
     Blocking, Context, Error, Read, Registry, Role,
     mesh::ca::first_root,
@@ -18,10 +18,6 @@ use spine_replica::world::World;
 
 /// Time that a follower waits for the root before it checks again which server leads.
 const ROOT_WAIT: Duration = Duration::from_secs(1);
-
-/// Number of times that a leader waits for a newer feature level before it makes the first root. A new
-/// cluster gets it within a moment, once its servers have registered.
-const LEVEL_WAITS_MAX: u32 = 20;
 
 /// Error while creating a CA root, or while opening its key.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +39,6 @@ pub enum CaError {
 /// # Errors
 /// The root can't be created or stored, or the sealing key is not the cluster's.
 pub async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), CaError> {
-    let mut waits = 0;
     loop {
         let cx = Context::new(Dialect::Internal);
         let answer = match registry.read(&cx, &CaRoots, None).await {
@@ -58,14 +53,7 @@ pub async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), C
         if let Some(active) = answer.value.iter().find(|root| root.active) {
             return check_key(&active.root, registry);
         }
-        let status = registry.status();
-        if status.role == Role::Leader {
-            let is_sealed = registry.seal_keys().newest().is_ok();
-            if is_sealed && status.rules < Feature::SealingKeysNamed.level() && waits < LEVEL_WAITS_MAX {
-                waits += 1;
-                tokio::time::sleep(ROOT_WAIT / LEVEL_WAITS_MAX).await;
-                continue;
-            }
+        if registry.status().role == Role::Leader {
             let root = new_root(registry, world)?;
             propose_root(registry, &cx, Command::CaRootInitial(root)).await?;
         } else {
@@ -147,17 +135,10 @@ fn check_key(root: &CaRoot, registry: &dyn Registry) -> Result<(), CaError> {
 /// Creates a root for this cluster. Its private key is sealed, or discarded if this server has no sealing
 /// key.
 fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
-    let status = registry.status();
-    let keys = registry.seal_keys();
     let seal = |root: &str, plain: &[u8]| {
-        let by = key_in_use(registry).ok()?;
-        Some(if status.rules < Feature::SealingKeysNamed.level() {
-            keys.seal_for_0_3(by, root, plain)
-        } else {
-            keys.seal(by, Sealed::CaKey(root), plain)
-        })
+        Some(registry.seal_keys().seal(key_in_use(registry).ok()?, Sealed::CaKey(root), plain))
     };
-    Ok(first_root(&status.cluster_id, registry.agreed_wall(world.clock.wall()), seal)?)
+    Ok(first_root(&registry.status().cluster_id, registry.agreed_wall(world.clock.wall()), seal)?)
 }
 
 #[cfg(test)]
@@ -216,7 +197,7 @@ mod tests {
     async fn a_server_needs_the_key_that_sealed_the_root() {
         let root = first_root(CLUSTER, NOW, |id, plain| {
             let keys = keys(&[7]);
-            Some(keys.seal_for_0_3(keys.newest().unwrap(), id, plain))
+            Some(keys.seal(keys.newest().unwrap(), Sealed::CaKey(id), plain))
         });
         let root = Command::CaRootSet(root.unwrap());
         for (bytes, opens) in [(&[7][..], true), (&[8, 7], true), (&[], true), (&[8], false)] {

@@ -25,13 +25,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use spine_consul::offer::{CheckOffer, ServiceOffer};
-use spine_core::{CheckId, InstanceId, ServiceName};
+use spine_core::{CheckId, InstanceId};
 
 use self::{
     memory::Memory,
@@ -60,8 +58,6 @@ pub struct FileOptions {
 #[derive(Clone, Debug)]
 pub struct DefinitionFiles {
     options: FileOptions,
-    /// Services of the accepted definitions, by the ids of their instances. Clones share them.
-    accepted: Arc<Mutex<BTreeMap<InstanceId, ServiceName>>>,
 }
 
 /// Everything that the files define.
@@ -133,7 +129,7 @@ pub enum DefinitionError {
 impl DefinitionFiles {
     /// Creates a reader. It reads nothing yet.
     pub fn new(options: FileOptions) -> Self {
-        Self { options, accepted: Arc::default() }
+        Self { options }
     }
 
     /// Reads the files at a start. A wrong file gives its last good form, or as much as can be read of it,
@@ -177,14 +173,7 @@ impl DefinitionFiles {
         for warning in &definitions.warnings {
             tracing::warn!("{warning}");
         }
-        let services = definitions.services.iter().map(|defined| &defined.offer.service);
-        *self.accepted.lock() = services.map(|service| (service.id.clone(), service.name.clone())).collect();
         definitions.memory.as_ref().map_or(Ok(()), |memory| memory.store(&self.options.data_dir))
-    }
-
-    /// Service of the instance with this id, if an accepted file defines it.
-    pub(crate) fn defined_service(&self, id: &InstanceId) -> Option<ServiceName> {
-        self.accepted.lock().get(id).cloned()
     }
 
     fn merger(&self) -> Merger<'_> {

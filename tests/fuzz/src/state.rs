@@ -5,6 +5,7 @@ use spine_core::{
     Members, NewestEvents, Query, RULES_KNOWN, Request, ServiceSummaries, Services, State, Time, TimedLeases,
     Ttl, WallTime, codec,
     snapshot::{self, Header, Proof, Restore},
+    state::restore_plan::{Planner, Survey},
 };
 
 /// Entry with commands of the cluster itself.
@@ -18,7 +19,7 @@ pub(crate) fn entry(commands: impl IntoIterator<Item = Command>) -> Entry {
 
 /// Encoded entries, after one that allows all commands.
 pub(crate) fn newest_level(entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    [&[codec::encode_entry(&entry([Command::RulesRaise(RULES_KNOWN)]), 1)], entries].concat()
+    [&[codec::encode_entry(&entry([Command::RulesRaise(RULES_KNOWN)]))], entries].concat()
 }
 
 /// State after encoded entries. `None` if one can't be decoded.
@@ -26,9 +27,7 @@ pub(crate) fn after(entries: &[impl AsRef<[u8]>]) -> Option<State> {
     let mut state = State::new();
     for bytes in entries.iter().map(AsRef::as_ref) {
         let entry = codec::decode_entry(bytes).ok()?;
-        // Each format belongs to other feature levels.
-        let level = if bytes[0] == 1 { 1 } else { RULES_KNOWN };
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry, level)).as_ref(), Ok(&entry));
+        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)).as_ref(), Ok(&entry));
         assert_eq!(state.apply(&entry).applied.len(), entry.requests.len());
     }
     Some(state)
@@ -40,7 +39,7 @@ pub(crate) fn check_usable(state: &State) {
     state.check_references().unwrap();
     ask(state);
     check_saved(state);
-    let _ = State::new().restoration(state);
+    plan_restore(state);
     let mut resumed = state.resumed(1_000);
     let time = resumed.time().after(Ttl::seconds(1_000_000));
     resumed.apply(&Entry { time, ..entry([Command::Pulse]) });
@@ -74,4 +73,12 @@ fn check_saved(state: &State) {
     }
     proof.finish().unwrap();
     restore.finish().unwrap();
+}
+
+/// Plans all steps of a restore into an empty cluster.
+fn plan_restore(saved: &State) {
+    let empty = State::new().with_newest_rules();
+    let Ok(mut rows) = Survey::new(&empty, None).of_state(saved) else { return };
+    let Ok(mut planner) = Planner::begin(&empty, &mut rows, None) else { return };
+    while let Ok(Some(_)) = planner.next_step(&empty, &mut rows) {}
 }

@@ -307,11 +307,9 @@ pub(super) fn reason(source: &Source, catalog: &Catalog, is_listed: Option<bool>
 
 /// True if a row that the catalog lacks was removed on purpose, and not lost with its node or its cluster.
 pub(super) fn was_removed(row: &Row, source: &Source, catalog: &Catalog) -> bool {
-    let Some(accepted_on) = source.accepted_on else { return false };
-    match (&catalog.removed, row) {
-        (Some(removed), Row::Service(id)) => removed.instances.contains(id),
-        (Some(removed), Row::Check(id)) => removed.checks.contains(id),
-        // Without tombstones, a restore looks like a removal. Files at least say what should be there.
-        (None, _) => [Index(0), catalog.node_created].contains(&accepted_on) && source.origin != Origin::File,
-    }
+    source.accepted_on.is_some()
+        && match row {
+            Row::Service(id) => catalog.removed.instances.contains(id),
+            Row::Check(id) => catalog.removed.checks.contains(id),
+        }
 }

@@ -495,17 +495,6 @@ async fn a_removal_is_sent_with_its_token_until_it_is_accepted_and_then_only_if_
     assert_eq!(sent(&offers), [Some(None), None]);
 }
 
-#[test]
-fn without_tombstones_a_programs_service_counts_as_removed_if_its_node_is_still_there() {
-    let catalog = Catalog { node_created: Index(5), is_complete: true, ..Catalog::default() };
-    for (origin, accepted_on, sent) in [(Origin::Api, 5, 0), (Origin::Api, 3, 1), (Origin::File, 5, 1)] {
-        let (mut offers, source) = (Offers::default(), Source::new(origin, None, Some(Index(accepted_on))));
-        call(&mut offers, "service/register", &json!({"Name": "a"}), &source);
-        offers.learn(&catalog);
-        assert_eq!(steps(&offers, &catalog).len(), sent, "{source:?}");
-    }
-}
-
 fn put_of(step: &Step) -> &spine_consul::offer::Put {
     let StepRequest::Put(put) = &step.request else { panic!("{step:?}") };
     put

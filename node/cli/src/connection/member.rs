@@ -1,5 +1,5 @@
 //! Calls that each server answers for itself. The server that a command uses passes them on. The command asks the member
-//! directly if that fails or is late: the link between the two may be broken, or one may be of release 0.6.
+//! directly if that fails or is late: the link between the two may be broken.
 
 use std::{pin::pin, time::Duration};
 

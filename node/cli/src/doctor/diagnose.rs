@@ -48,7 +48,6 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         machine::open_files,
         feature_level::versions,
         feature_level::corrections,
-        feature_level::short_sessions,
         agents::silent_hosts,
         agents::overload,
         agents::host_problems,

@@ -20,10 +20,10 @@ use crate::{
         ReadKeys, Renewal, RequestId, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
     },
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
-    feature::Feature,
     id::{Key, LeaseId},
     kv::KeyRange,
     mirror::MirrorUpdate,
+    replay,
     state::State,
     stored::{ConfigChange, PreparedQuery},
 };
@@ -90,7 +90,7 @@ impl<'a> Needs<'a> {
 
     /// Begins with the needs that the feature level in force checks when a request is applied.
     pub(crate) fn at_apply(author: &'a RequestAuthor, state: &'a State) -> Self {
-        Self { follows_effects: state.has(Feature::NeedsFollowEffects), ..Self::of(author, state) }
+        Self { follows_effects: state.had(replay::NEEDS_FOLLOW_EFFECTS), ..Self::of(author, state) }
     }
 
     /// Begins with the needs of feature levels before 8. They name no key that the command doesn't write or

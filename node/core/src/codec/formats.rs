@@ -104,13 +104,6 @@ pub(super) type Entry1 = EncodedEntry<Vec<Request>>;
 /// Entry that was read in format 2.
 pub(super) type Entry2 = EncodedEntry<Vec<Request2<Authorization, Command, Renewal>>>;
 
-impl<'a> EncodedEntry<&'a Vec<Request>> {
-    /// Entry in format 1.
-    pub(super) fn format_1(entry: &'a Entry) -> Self {
-        Self { time: entry.time, wall: entry.wall, requests: &entry.requests }
-    }
-}
-
 impl<'a> EncodedEntry<Vec<Request2<&'a Authorization, &'a Command, &'a Renewal>>> {
     /// Entry in format 2.
     pub(super) fn format_2(entry: &'a Entry) -> Self {

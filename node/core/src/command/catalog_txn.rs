@@ -74,30 +74,10 @@ impl CatalogTxn {
         })
     }
 
-    /// Converts the transaction for a feature level. Levels before 3 don't support details, so the details
-    /// are left out. A row with empty details becomes a row without details.
-    #[must_use]
-    pub fn for_rules(self, level: u32) -> Self {
-        let known = |op| match op {
-            CatalogOp::Set(row, guard) => CatalogOp::Set(row.for_level(level), guard),
-            other => other,
-        };
-        Self { ops: self.ops.into_iter().map(known).collect() }
-    }
-
-    /// Newest feature that an operation of the transaction needs.
-    pub(super) fn feature(&self) -> Feature {
-        let is_in_mesh = |op: &CatalogOp| matches!(op, CatalogOp::Set(row, _) if row.is_in_mesh());
+    /// Feature that a row of the transaction needs.
+    pub(super) fn feature(&self) -> Option<Feature> {
         let is_remote = |op: &CatalogOp| matches!(op, CatalogOp::Set(CatalogRow::DetailedCheck(.., it), _) if it.is_remote);
-        if self.ops.iter().any(is_remote) {
-            Feature::RemoteChecksAvoidLoopback
-        } else if self.ops.iter().any(is_in_mesh) {
-            Feature::Mesh
-        } else if self.has_details() {
-            Feature::RegistrationDetails
-        } else {
-            Feature::CatalogTxn
-        }
+        self.ops.iter().any(is_remote).then_some(Feature::RemoteChecksAvoidLoopback)
     }
 
     /// True if the transaction makes the state grow.
@@ -108,42 +88,9 @@ impl CatalogTxn {
             CatalogOp::Read(_) | CatalogOp::Remove(..) | CatalogOp::EndLease(_) => false,
         })
     }
-
-    /// True if a row has details.
-    fn has_details(&self) -> bool {
-        self.ops.iter().any(|op| match op {
-            CatalogOp::Set(row, _) => match row {
-                CatalogRow::DetailedNode(..)
-                | CatalogRow::DetailedInstance(..)
-                | CatalogRow::DetailedCheck(..) => true,
-                CatalogRow::Node(..) | CatalogRow::Instance(..) | CatalogRow::Check(..) => false,
-            },
-            CatalogOp::Keys(_) | CatalogOp::Read(_) | CatalogOp::Remove(..) | CatalogOp::EndLease(_) => false,
-        })
-    }
 }
 
 impl CatalogRow {
-    fn is_in_mesh(&self) -> bool {
-        matches!(self, Self::DetailedInstance(.., details) if details.is_in_mesh())
-    }
-
-    fn for_level(self, level: u32) -> Self {
-        let knows = level >= Feature::RegistrationDetails.level() || self.is_in_mesh();
-        match self {
-            Self::DetailedNode(node, definition, details) if !knows || details.is_empty() => {
-                Self::Node(node, definition)
-            }
-            Self::DetailedInstance(node, service, details) if !knows || details.is_empty() => {
-                Self::Instance(node, service)
-            }
-            Self::DetailedCheck(node, check, details) if !knows || details.is_empty() => {
-                Self::Check(node, check)
-            }
-            known => known,
-        }
-    }
-
     /// Identity of the row.
     pub fn key(&self) -> CatalogKey {
         match self {

@@ -157,38 +157,21 @@ impl Registration {
         self
     }
 
-    /// Command for this registration at a feature level. Levels before 3 don't support details, so the
-    /// details are left out. An instance of the mesh would be useless without them, so its command is refused
-    /// at such a level.
+    /// Command for this registration, without the details that the feature level lacks.
     pub fn into_command(mut self, level: u32) -> Command {
-        self.service.is_from_server_file &= level >= Feature::PartialWrites.level();
         for details in self.checks.values_mut() {
-            details.agent_reports_misses &= level >= Feature::AgentsReportMisses.level();
             details.is_remote &= level >= Feature::RemoteChecksAvoidLoopback.level();
         }
-        if level < Feature::RegistrationDetails.level() && !self.service.is_in_mesh() || !self.has_details() {
-            Command::Register(Box::new(self.register))
+        if self.has_details() {
+            Command::Registration(self.into())
         } else {
-            Command::Registration(Box::new(self))
+            Command::Register(self.register.into())
         }
     }
 
-    /// Newest feature that the registration or its details need.
-    pub(super) fn feature(&self) -> Feature {
-        let is_new = |details: &CheckDetails| details.on_host || details.host_lease || details.is_alias();
-        if self.checks.values().any(|details| details.is_remote) {
-            Feature::RemoteChecksAvoidLoopback
-        } else if self.checks.values().any(|details| details.agent_reports_misses) {
-            Feature::AgentsReportMisses
-        } else if self.service.is_from_server_file {
-            Feature::PartialWrites
-        } else if self.service.is_in_mesh() {
-            Feature::Mesh
-        } else if self.checks.values().any(is_new) {
-            Feature::HostAgents
-        } else {
-            Feature::RegistrationDetails
-        }
+    /// Feature that a detail of the registration needs.
+    pub(super) fn feature(&self) -> Option<Feature> {
+        self.checks.values().any(|details| details.is_remote).then_some(Feature::RemoteChecksAvoidLoopback)
     }
 
     /// Hash that recognizes a repeated registration. It doesn't depend on the command that carries the

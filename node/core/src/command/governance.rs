@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::Guard;
 use crate::{
     access::{
-        AccessSettings, AuthChange, AuthMethod, Authority, BindingKind, BindingRule, Login, Policy, Role,
-        RoleChange, SecretHash, Token, User, UserChange, UserRole,
+        AccessSettings, AuthChange, AuthMethod, Authority, BindingRule, Login, Policy, Role, RoleChange,
+        SecretHash, Token, User, UserChange, UserRole,
     },
     feature::Feature,
     id::Index,
@@ -214,36 +214,10 @@ impl GovernanceChange {
         })
     }
 
-    /// Newest feature that the change needs.
-    pub(crate) fn feature(&self) -> Feature {
-        let of_token = |token: &Token| match (&token.links.templates[..], &token.spelled_accessor) {
-            ([], None) => Feature::Governance,
-            ([], Some(_)) => Feature::SpellingsKept,
-            ([_, ..], _) => Feature::TemplatedPolicies,
-        };
-        match self {
-            Self::Auth(_) => Feature::Etcd,
-            Self::SetSettings(settings) if settings.public_discovery => Feature::PublicDiscovery,
-            Self::SetAuthMethod(method) if method.kind == crate::access::AuthMethodKind::Oidc => {
-                Feature::BrowserLogins
-            }
-            Self::SetToken(token) if token.creator.is_some() => Feature::CreatorsRecorded,
-            Self::SetAuthority(authority) if authority.creator.is_some() => Feature::AllPeopleAreCreators,
-            Self::SetAuthority(authority)
-                if !authority.kept_grants.is_empty() || authority.last_rules.is_some() =>
-            {
-                Feature::CreatorsRecorded
-            }
-            Self::SetToken(token) | Self::Bootstrap(AccessBootstrap { token, .. }) => of_token(token),
-            Self::LogIn(login) => of_token(&login.token),
-            Self::SetRole(role) if !role.links.templates.is_empty() => Feature::TemplatedPolicies,
-            Self::SetBindingRule(rule)
-                if rule.kind == BindingKind::Template || !rule.template_variable.is_empty() =>
-            {
-                Feature::TemplatedPolicies
-            }
-            _ => Feature::Governance,
-        }
+    /// Feature that the change needs.
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        matches!(self, Self::SetSettings(settings) if settings.public_discovery)
+            .then_some(Feature::PublicDiscovery)
     }
 
     /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and

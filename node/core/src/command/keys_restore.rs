@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{feature::Feature, id::Key, kv::KeyRange, limits};
+use crate::{id::Key, kv::KeyRange};
 
 /// Replace all keys of an interval by those of a snapshot. Afterwards none of them is locked or ends with a
 /// lease.
@@ -27,12 +27,4 @@ pub struct RestoredKey {
     /// Number of times that its lock had been acquired. The restored key has at least this number, and at
     /// least the one that it had before.
     pub lock_index: u64,
-}
-
-impl KeysRestore {
-    /// Newest feature that its values need.
-    pub(crate) fn feature(&self) -> Feature {
-        let has_large = self.keys.iter().any(|key| key.value.len() > limits::VALUE_BYTES_MAX);
-        if has_large { Feature::LargeValues } else { Feature::KeysRestore }
-    }
 }

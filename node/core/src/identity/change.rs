@@ -9,7 +9,6 @@ use super::{ClusterCa, IdentityRole, Invitation, KeyHash, KeysChange};
 use crate::{
     access::SecretHash,
     command::ResealedKey,
-    feature::Feature,
     id::check_name,
     limits,
     link::check_patterns,
@@ -111,31 +110,6 @@ impl IdentityChange {
             Self::Return { .. } => "return",
             Self::RegisterServer { .. } => "register_server",
             Self::ResealCa(_) => "reseal_cluster_ca",
-        }
-    }
-
-    /// Newest feature that the change needs.
-    pub(crate) fn feature(&self) -> Feature {
-        match self {
-            Self::Keys(_) => Feature::KeysRotate,
-            Self::Export { .. }
-            | Self::Invite(Invitation { role: IdentityRole::Cluster, .. })
-            | Self::Revoke { role: IdentityRole::Cluster, .. }
-            | Self::Enroll { newcomer: Newcomer { role: IdentityRole::Cluster, .. }, .. } => Feature::Links,
-            Self::RevokeOperator { .. } => Feature::CreatorsRecorded,
-            Self::Invite(invitation)
-                if invitation.creator.is_some() || !invitation.kept_grants.is_empty() =>
-            {
-                Feature::CreatorsRecorded
-            }
-            Self::Invite(_)
-            | Self::RevokeInvitation(_)
-            | Self::Revoke { .. }
-            | Self::SetCa(_)
-            | Self::Enroll { .. }
-            | Self::Return { .. }
-            | Self::RegisterServer { .. }
-            | Self::ResealCa(_) => Feature::Identities,
         }
     }
 

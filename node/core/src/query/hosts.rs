@@ -101,8 +101,8 @@ pub struct HostView {
     pub instances: Vec<Arc<Instance>>,
     /// Its checks, and those of its instances.
     pub checks: Vec<Arc<Check>>,
-    /// Rows that were removed on purpose, the oldest first. `None` before feature level 8.
-    pub tombstones: Option<Vec<HostRowId>>,
+    /// Rows that were removed on purpose, the oldest first.
+    pub tombstones: Vec<HostRowId>,
 }
 
 impl Query for HostRows {

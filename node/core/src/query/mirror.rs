@@ -6,7 +6,6 @@ use super::{Answer, Query};
 use crate::{
     access::{Access, Need, Reader, Resource},
     event::Topic,
-    feature::Feature,
     mirror::{Mirror, Safeguards},
     state::State,
     time::Time,
@@ -49,8 +48,8 @@ pub struct MirrorSafeguards;
 /// Safeguards of the mirror, with the time by which it counts deletions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SafeguardsView {
-    /// Stored safeguards. `None` while the feature level in force can't store them.
-    pub safeguards: Option<Arc<Safeguards>>,
+    /// Stored safeguards.
+    pub safeguards: Arc<Safeguards>,
     /// Cluster time.
     pub time: Time,
 }
@@ -59,10 +58,7 @@ impl Query for MirrorSafeguards {
     type Value = SafeguardsView;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let view = SafeguardsView {
-            safeguards: state.has(Feature::MirrorKeepsSafeguards).then(|| state.mirror_safeguards().clone()),
-            time: state.time(),
-        };
+        let view = SafeguardsView { safeguards: state.mirror_safeguards().clone(), time: state.time() };
         Answer::new(state, vec![Topic::All], view)
     }
 

@@ -6,9 +6,9 @@ use crate::{
     audit::{AuditRecord, AuditRetention, AuditTrail, changed_items},
     codec,
     command::{Command, Request},
-    feature::Feature,
     limits,
     outcome::Outcome,
+    replay,
     table::row_digest,
     writer::Writer,
 };
@@ -22,7 +22,7 @@ impl State {
     /// Records a request that was executed, if it changed something.
     pub(super) fn record_author(&mut self, w: &Writer, request: &Request) {
         let items =
-            changed_items(request, &w.events, &self.governance, self.has(Feature::MaintenanceIsRecorded));
+            changed_items(request, &w.events, &self.governance, self.had(replay::MAINTENANCE_IS_RECORDED));
         if items.is_empty() {
             return;
         }

@@ -10,9 +10,9 @@
 use super::{State, member, register::Maintenance};
 use crate::{
     command::{CatalogKey, ExistingChecks, Register, Registration, Weights},
-    feature::Feature,
     id::{CheckKey, InstanceKey, NodeName},
     outcome::{Outcome, Rejection},
+    replay,
     writer::Writer,
 };
 
@@ -36,7 +36,7 @@ impl State {
         mut registration: Registration,
         maintenance: Maintenance,
     ) -> Result<Outcome, Rejection> {
-        if self.has(Feature::ClientCommandsInterpreted) {
+        if self.had(replay::CLIENT_COMMANDS_INTERPRETED) {
             self.interpret_registration(&mut registration);
         }
         match self.redirected(&registration.register, Some(&registration)) {
@@ -65,7 +65,7 @@ impl State {
     /// new node.
     pub(super) fn resolve_node(&self, name: &NodeName) -> NodeName {
         let known = self.catalog.node_called(name);
-        let known = known.filter(|_| self.has(Feature::NamesIgnoreCase));
+        let known = known.filter(|_| self.had(replay::NAMES_IGNORE_CASE));
         known.map_or_else(|| name.clone(), |node| node.name.clone())
     }
 
@@ -84,7 +84,7 @@ impl State {
 
     /// True if a row is a member's own, so that clients can't remove it.
     pub(super) fn is_members_own_row(&self, key: &CatalogKey) -> bool {
-        let of_member = |node| self.has(Feature::ClientCommandsInterpreted) && self.members.contains(node);
+        let of_member = |node| self.had(replay::CLIENT_COMMANDS_INTERPRETED) && self.members.contains(node);
         match key {
             CatalogKey::Node(node) => of_member(node),
             CatalogKey::Instance(key) => key.id.as_str() == member::SERVER_INSTANCE && of_member(&key.node),

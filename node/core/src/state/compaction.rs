@@ -4,9 +4,9 @@ use super::State;
 use crate::{
     access::RequestAuthor,
     etcd::ADDRESS_NAME,
-    feature::Feature,
     id::Revision,
     outcome::{Outcome, Rejection},
+    replay,
     time::Time,
 };
 
@@ -23,7 +23,7 @@ impl State {
 
     pub(super) fn compact(&mut self, author: &RequestAuthor, at: Revision) -> Result<Outcome, Rejection> {
         let outcome = self.kv.compact(at)?;
-        if !author.is_cluster && self.has(Feature::ClientCompactionsRecorded) {
+        if !author.is_cluster && self.had(replay::CLIENT_COMPACTIONS_RECORDED) {
             self.settings.client_compacted = Some(self.time);
         }
         Ok(outcome)

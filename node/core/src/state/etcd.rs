@@ -9,9 +9,9 @@ use crate::{
     deadline::DeadlineKey,
     etcd::{AlarmKind, Announcement, EtcdCluster, EtcdRejection, EtcdUpdate},
     event::{Change, Delta, Event},
-    feature::Feature,
     limits,
     outcome::{Outcome, Rejection},
+    replay,
     time::Time,
     writer::Writer,
 };
@@ -101,7 +101,7 @@ impl State {
         }
         // An announcement can't cost the quorum: the server gets its vote only once it has caught up.
         let mut statuses = self.members().map(|member| self.liveness_of(&member.name).status);
-        if !self.has(Feature::AnnouncementsIgnoreFailures)
+        if !self.had(replay::ANNOUNCEMENTS_IGNORE_FAILURES)
             && statuses.any(|status| status == MemberStatus::Failed)
         {
             return Err(EtcdRejection::Unhealthy.into());
@@ -146,7 +146,7 @@ impl State {
             return Ok(());
         }
         self.check_not_corrupt()?;
-        if self.settings.etcd.has_alarm(AlarmKind::NoSpace) && request.command.grows(self.feature_level) {
+        if self.settings.etcd.has_alarm(AlarmKind::NoSpace) && self.is_growth(&request.command) {
             return Err(EtcdRejection::NoSpace.into());
         }
         Ok(())

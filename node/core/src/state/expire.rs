@@ -4,12 +4,12 @@ use super::State;
 use crate::{
     command::Status,
     deadline::DeadlineKey,
-    feature::Feature,
     health::{Check, expired_output},
     id::{CheckKey, InstanceKey},
     kv::OpenRevision,
     limits,
     outcome::Outcome,
+    replay,
     time::Time,
     writer::Writer,
 };
@@ -17,7 +17,7 @@ use crate::{
 impl State {
     /// Part of [`limits::PULSE_ROWS_MAX`] that a pulse spends on each row that it ends.
     pub fn pulse_row_cost(&self) -> usize {
-        if self.has(Feature::PulsesEndFewerRows) { limits::PULSE_ROW_COST } else { 1 }
+        if self.had(replay::PULSES_END_FEWER_ROWS) { limits::PULSE_ROW_COST } else { 1 }
     }
 
     pub(super) fn pulse(&mut self, w: &mut Writer) -> Outcome {
@@ -62,7 +62,7 @@ impl State {
                 self.remove_node_if_unused(w, &check.node);
             }
             DeadlineKey::Session(id) => self.sessions.close(id, at),
-            DeadlineKey::LockDelay(key) if self.has(Feature::QueuesHaveLockDelays) => {
+            DeadlineKey::LockDelay(key) if self.had(replay::QUEUES_HAVE_LOCK_DELAYS) => {
                 self.kv.end_delayed_place(w, key);
             }
             // From now on the lock can be acquired. Nothing else changes.
@@ -123,7 +123,7 @@ impl State {
         }
         // Whoever writes the check of an instance may have no right to its node.
         let removes_node =
-            check.definition.service.is_none() || !self.has(Feature::OnlyNodeChecksRemoveNodes);
+            check.definition.service.is_none() || !self.had(replay::ONLY_NODE_CHECKS_REMOVE_NODES);
         if check.details.host_lease && removes_node {
             self.remove_node(w, &key.node);
         } else if let Some(id) = check.definition.service.clone() {

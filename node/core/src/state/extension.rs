@@ -16,10 +16,10 @@ use crate::{
     codec,
     command::{Dialect, Renewal, RenewalRequest},
     deadline::DeadlineKey,
-    feature::Feature,
     health::HOST_CONTACT,
     limits,
     outcome::Renewed,
+    replay,
     time::{Time, Ttl},
 };
 
@@ -135,12 +135,12 @@ impl State {
         let before = self.deadlines.get(&key);
         // The holder's own renewal may have come first, and a doubled one must not be shortened. Older
         // releases apply the extension in any case, but they have no doubled renewals.
-        if self.has(Feature::DoubledRenewals)
+        if self.had(replay::DOUBLED_RENEWALS)
             && before.is_some_and(|at| at >= self.time.after(RECONNECT_TIME))
         {
             return Renewed::Until(before.map(|at| at.since(self.time)));
         }
-        let is_stored = self.has(Feature::ExtensionsStored);
+        let is_stored = self.had(replay::EXTENSIONS_STORED);
         // A stored row must not depend on what only some servers remember.
         let since = if is_stored {
             self.deadlines.stored_extension(&key)

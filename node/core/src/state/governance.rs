@@ -10,6 +10,7 @@ use crate::{
     event::Change,
     feature::Feature,
     outcome::{Outcome, Rejection},
+    replay,
     time::WallTime,
     writer::Writer,
 };
@@ -82,13 +83,13 @@ impl State {
         update: &GovernanceUpdate,
     ) -> Result<Outcome, Rejection> {
         // The entry that enforces a mode may have been in flight when the leader checked this one.
-        if self.has(Feature::DryRunsNeedOpenMode) {
+        if self.had(replay::DRY_RUNS_NEED_OPEN_MODE) {
             self.check_dry_run(&update.change)?;
         }
         // The clone is cheap, because it shares all rows. It is dropped after a rejection.
         let mut next = self.governance.clone();
         if matches!(update.change, GovernanceChange::Bootstrap(_))
-            && self.has(Feature::RootUserClosesBootstrap)
+            && self.had(replay::ROOT_USER_CLOSES_BOOTSTRAP)
         {
             next.close_bootstrap_for_root();
         }
@@ -114,7 +115,7 @@ impl State {
     pub fn creator(&self, author: &RequestAuthor) -> Option<Creator> {
         let creator = self.governance.creator(author)?;
         let person =
-            || self.has(Feature::AllPeopleAreCreators).then(|| self.governance.person_behind(author))?;
+            || self.had(replay::ALL_PEOPLE_ARE_CREATORS).then(|| self.governance.person_behind(author))?;
         Some(Creator { operator: creator.operator.or_else(person), ..creator })
     }
 
@@ -130,12 +131,12 @@ impl State {
             let creator = stored.map_or_else(|| self.creator(author), |row| row.content.creator.clone());
             let change = GovernanceChange::SetAuthority(Authority { creator, ..authority.clone() });
             return self
-                .has(Feature::AllPeopleAreCreators)
+                .had(replay::ALL_PEOPLE_ARE_CREATORS)
                 .then_some(GovernanceUpdate { change, guard: update.guard });
         }
         let GovernanceChange::SetToken(token) = &update.change else { return None };
         let creator = match self.governance.tokens().get(&token.accessor) {
-            _ if !self.has(Feature::CreatorsRecorded) => return None,
+            _ if !self.had(replay::CREATORS_RECORDED) => return None,
             Some(stored) => stored.content.creator.clone(),
             // It stands for everybody, and must not end with whoever gave it a policy.
             None if *token.accessor == *ANONYMOUS => None,

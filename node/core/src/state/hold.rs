@@ -28,13 +28,13 @@ use crate::{
     command::{CheckKind, Status},
     deadline::DeadlineKey,
     event::Change,
-    feature::Feature,
     health::{Check, CheckFailure, CheckFailures, NO_RESPONSE},
     id::{CheckKey, InstanceKey, ServiceName},
     limits,
     mesh::SIDECAR_SUFFIX,
     outcome::Outcome,
     query::Endpoint,
+    replay,
     time::{Time, Ttl},
     writer::Writer,
 };
@@ -106,15 +106,15 @@ impl State {
         let Some(instance) = check.definition.service.clone() else {
             return;
         };
-        if !self.has(Feature::MassFailuresAreHeld) || self.hold_limit() == Ttl(0) {
+        if !self.had(replay::MASS_FAILURES_ARE_HELD) || self.hold_limit() == Ttl(0) {
             return;
         }
-        if self.has(Feature::OnlySilenceIsHeld) && !self.is_silence(check) {
+        if self.had(replay::ONLY_SILENCE_IS_HELD) && !self.is_silence(check) {
             return;
         }
         self.drop_old_failures(w);
         self.check_failures.add(check.key(), CheckFailure { at: w.time, instance });
-        if self.has(Feature::HoldsHaveAScope)
+        if self.had(replay::HOLDS_HAVE_A_SCOPE)
             && let (Some(instance), Some(service)) = (check.instance_key(), self.service_of(check))
         {
             self.count_failure_for(instance, &service);
@@ -158,7 +158,7 @@ impl State {
     /// Begins or widens a hold if the failures justify it. A further failure never ends or narrows a hold,
     /// even if the number of all instances has grown.
     pub(super) fn widen_hold(&mut self, w: &mut Writer) {
-        if !self.has(Feature::OnlySilenceIsHeld)
+        if !self.had(replay::ONLY_SILENCE_IS_HELD)
             && self.check_failures.most_lost_on_one_host() > 0
             && self.wider_scope().is_some()
         {
@@ -205,7 +205,7 @@ impl State {
     pub(super) fn narrow_hold(&mut self, w: &mut Writer) {
         match (self.hold_scope(), self.mass_failure()) {
             // One recovery may fall between the failures of an outage. Those before it count for the next hold.
-            (Some(_), None) if self.has(Feature::RecentFailuresOutlastHolds) => {
+            (Some(_), None) if self.had(replay::RECENT_FAILURES_OUTLAST_HOLDS) => {
                 self.stop_holding(w);
                 self.drop_old_failures(w);
             }
@@ -298,7 +298,7 @@ impl State {
         let FailedPart { failed, all } = self.failed_part();
         let part = FailedPart { failed, all: all.saturating_sub(self.check_failures.others_on_lost_hosts()) };
         let is_general = self.settings.held_service.is_none() && part.is_nearly_all();
-        Some(if is_general || !self.has(Feature::OnlySilenceIsHeld) {
+        Some(if is_general || !self.had(replay::ONLY_SILENCE_IS_HELD) {
             ServingRule::WithLessThanHalfLeft
         } else {
             ServingRule::WithoutHealthyInstance

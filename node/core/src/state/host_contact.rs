@@ -21,10 +21,10 @@ use crate::{
         Status, Target, Thresholds,
     },
     deadline::DeadlineKey,
-    feature::Feature,
     health::{Check, HOST_CONTACT},
     id::{CheckId, CheckKey, LeaseId, NodeName},
     limits::{HOST_MOVE_TIME, HOST_TIMED_TTL_MIN},
+    replay,
     time::{Time, Ttl},
     writer::Writer,
 };
@@ -69,9 +69,7 @@ impl State {
     /// Command for a server whose packets the machine of a host doesn't acknowledge. `None` if it would say nothing new.
     pub fn silent_machine_report(&self, host: &NodeName, server: &NodeName) -> Option<Command> {
         let node = self.catalog.node_called(host)?.name.clone();
-        let is_news = self.has(Feature::SilentHostsLeaveLookups)
-            && self.has_living_agent(&node)
-            && !self.has_lost_contact(&node);
+        let is_news = self.has_living_agent(&node) && !self.has_lost_contact(&node);
         let output = format!("The machine doesn't answer the server {server}");
         let register = Register {
             node,
@@ -94,7 +92,7 @@ impl State {
 
     /// Doubts the host of an expiring lock, if its renewal is overdue.
     pub(super) fn doubt_lock_holder(&mut self, w: &mut Writer, lock: LeaseId) {
-        if !self.has(Feature::SilentHostsLeaveLookups) {
+        if !self.had(replay::SILENT_HOSTS_LEAVE_LOOKUPS) {
             return;
         }
         let Some(node) = self.node_of_lock_holder(lock) else { return };
@@ -171,7 +169,7 @@ impl State {
     pub(super) fn is_contact_check(&self, check: &Check) -> bool {
         check.definition.id.as_str() == HOST_CONTACT
             && check.definition.service.is_none()
-            && self.has(Feature::SilentHostsLeaveLookups)
+            && self.had(replay::SILENT_HOSTS_LEAVE_LOOKUPS)
     }
 
     pub(super) fn contact_check(&self, node: &NodeName) -> Option<&Check> {

@@ -24,7 +24,6 @@ use crate::{
     catalog::HostRowId,
     command::{CheckKind, HostTiming, Renewal, Status},
     deadline::DeadlineKey,
-    feature::Feature,
     health::{Check, cut},
     id::{CheckKey, Index, InstanceKey, NodeName},
     limits::HOST_TIMED_TTL_MIN,
@@ -84,8 +83,7 @@ impl State {
     pub(super) fn repeated_timing(&self, timing: &HostTiming) -> Option<Renewal> {
         let HostTiming { lease, output, window, .. } = timing;
         let content = report_hash(Status::Passing, &cut(output));
-        let is_repeat = self.has(Feature::HostsTimeTheirRows)
-            && self.is_host_lease(lease)
+        let is_repeat = self.is_host_lease(lease)
             && self.holds_report(lease, content)
             && self.rows_to_mark(timing).eq(self.timed_rows(&lease.node));
         if !is_repeat {

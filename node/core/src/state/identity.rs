@@ -13,7 +13,6 @@ use crate::{
     access::{Creator, Governance, GovernanceRow, RequestAuthor},
     command::{Command, GovernanceRowId, ResealedKey},
     event::{Change, Event},
-    feature::Feature,
     id::{Index, NodeName},
     identity::{
         ClusterCa, ClusterKeys, Identities, Identity, IdentityChange, IdentityKey, IdentityRejection,
@@ -21,6 +20,7 @@ use crate::{
     },
     limits,
     outcome::{Outcome, Rejection},
+    replay,
     writer::Writer,
 };
 
@@ -64,7 +64,7 @@ impl State {
             return Err(Rejection::invalid("only a server itself may send this change of identities"));
         }
         let mut draft = Draft::new(self, w.index);
-        if matches!(change, IdentityChange::Invite(_)) && self.has(Feature::CreatorsRecorded) {
+        if matches!(change, IdentityChange::Invite(_)) && self.had(replay::CREATORS_RECORDED) {
             draft.creator = self.creator(author);
         }
         draft.execute(change)?;
@@ -270,7 +270,7 @@ impl<'a> Draft<'a> {
     /// Lets some grants outlive an operator whose identity is about to end.
     fn keep_grants(&mut self, identity: &Identity, ids: &[Bytes]) -> Result<(), Rejection> {
         let is_operator =
-            identity.role == IdentityRole::Operator && self.state.has(Feature::CreatorsRecorded);
+            identity.role == IdentityRole::Operator && self.state.had(replay::CREATORS_RECORDED);
         if is_operator && !(identity.is_revoked && ids.is_empty()) {
             self.governance.keep_grants(self.index, identity, ids)?;
             self.changed.extend(identity.authority.clone().map(GovernanceRowId::Authority));

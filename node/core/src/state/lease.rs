@@ -8,12 +8,12 @@ use crate::{
     command::{LeaseEnd, LeaseGrant, LeaseOpen, LeaseTerms, MemberStatus, Request, SpelledLeaseOpen, Status},
     deadline::DeadlineKey,
     event::{Change, Delta, Event},
-    feature::Feature,
     id::{CheckKey, LeaseId, NodeName},
     kv::OpenRevision,
     lease::{Lease, LeaseCreator, StoredTerms, TtlText},
     limits,
     outcome::{Outcome, Rejection},
+    replay,
     time::Ttl,
     writer::Writer,
 };
@@ -98,7 +98,7 @@ impl State {
 
     /// Records who has created a lease by a request, or has tied a key to somebody else's.
     pub(super) fn record_lease_users(&mut self, request: &Request, events: &[Event]) {
-        if !self.has(Feature::LeasesHaveCreators) {
+        if !self.had(replay::LEASES_HAVE_CREATORS) {
             return;
         }
         let author = &request.authorization.author;
@@ -149,7 +149,7 @@ impl State {
             return Err(Rejection::UnknownLease(id));
         };
         self.deadlines.clear(&DeadlineKey::Lease(id));
-        let delays_places = terms.lock_delay > Ttl(0) && self.has(Feature::QueuesHaveLockDelays);
+        let delays_places = terms.lock_delay > Ttl(0) && self.had(replay::QUEUES_HAVE_LOCK_DELAYS);
         let places = if delays_places { self.kv.delay_places(w, open_revision, id) } else { Vec::new() };
         let (keys, locked) = self.kv.end_lease(w, open_revision, id, terms.end == LeaseEnd::Delete);
         if terms.lock_delay > Ttl(0) {
@@ -212,7 +212,7 @@ impl State {
     /// Leases on a node without a time to live. Doomed leases are not included, because they end at the next
     /// pulse anyway. At feature level 1 they were, which ended the leases of a later node of the same name.
     fn orphans(&self, node: &NodeName) -> impl Iterator<Item = LeaseId> {
-        let ends = |id| self.has(Feature::DoomedLeasesAreNoOrphans) && self.leases.is_doomed(id);
+        let ends = |id| self.had(replay::DOOMED_LEASES_ARE_NO_ORPHANS) && self.leases.is_doomed(id);
         let waits = move |id| !ends(id) && self.leases.get(id).is_some_and(|row| row.lives().is_none());
         self.leases.on_node(node).filter(move |id| waits(*id))
     }

@@ -14,9 +14,9 @@ use super::State;
 use crate::{
     command::{Assignment, CheckKind, CheckUpdate, Status, UpdateSource},
     event::{Change, Event},
-    feature::Feature,
     health::{Check, TTL_EXPIRED},
     id::{InstanceKey, NodeName},
+    replay,
     time::{Time, Ttl},
     writer::Writer,
 };
@@ -24,7 +24,7 @@ use crate::{
 impl State {
     /// Records that a host has left the lookups by its silence. Begins a hold if this makes a mass failure.
     pub(super) fn record_lost_host(&mut self, w: &mut Writer, node: &NodeName) {
-        if !self.has(Feature::LostHostsAreHeld) || self.hold_limit() == Ttl(0) {
+        if !self.had(replay::LOST_HOSTS_ARE_HELD) || self.hold_limit() == Ttl(0) {
             return;
         }
         self.drop_old_failures(w);
@@ -125,7 +125,7 @@ impl State {
     /// would register it again without that.
     pub(super) fn has_drain_unknown_to_agent(&self, InstanceKey { node, id }: &InstanceKey) -> bool {
         let mut drains = self.health.of(node, Some(id)).filter(|check| check.definition.id.is_maintenance());
-        self.has(Feature::UnheardDrainsLast)
+        self.had(replay::UNHEARD_DRAINS_LAST)
             && drains.any(|drain| drain.critical_since.is_some_and(|at| self.is_after_last_renewal(node, at)))
     }
 

@@ -21,12 +21,12 @@ use crate::{
     command::{CheckKind, Command, GrpcProbe, Guard, HttpProbe, Request, TcpProbe, TxnOp},
     etcd::KeyOp,
     event::{Change, Delta},
-    feature::Feature,
     health::Check,
     id::{Index, InstanceKey, LeaseId, NodeName},
     kv::KvRow,
     limits,
     query::Endpoint,
+    replay,
     table::Table,
     time::{Time, Ttl},
     tree::Stamped,
@@ -75,7 +75,7 @@ impl State {
 
     /// Records the locks that a request has taken or ended.
     pub(super) fn follow_locks(&mut self, w: &mut Writer, request: &Request) {
-        if !self.has(Feature::LostLocksAreNotHeld) {
+        if !self.had(replay::LOST_LOCKS_ARE_NOT_HELD) {
             return;
         }
         let sender = || sender_address(request);

@@ -15,12 +15,12 @@ use crate::{
         Thresholds, Weights,
     },
     event::{Change, Delta},
-    feature::Feature,
     health::Check,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
     member::Liveness,
     outcome::{Outcome, Rejection},
+    replay,
     writer::Writer,
 };
 
@@ -123,7 +123,7 @@ impl State {
         }
         self.register(
             w,
-            &registration(member, self.feature_level)?.into(),
+            &registration(member, self.had(replay::NODES_TAGGED_BY_IP_VERSION))?.into(),
             super::register::Maintenance::LikeChecks,
         )?;
         let before = self.members.get(&member.name).cloned();
@@ -141,7 +141,7 @@ impl State {
             w.emit(Change::Member(member.name.clone(), Delta { before, after: Some(after.clone()) }));
         }
         self.set_liveness(w, &after, MemberStatus::Alive)?;
-        if joins && self.has(Feature::JoiningReplacesAssignments) {
+        if joins && self.had(replay::JOINING_REPLACES_ASSIGNMENTS) {
             self.replace_assignments_of(w, &member.name);
         }
         Ok(Outcome::MemberUp)
@@ -181,7 +181,7 @@ impl State {
         }
         self.members.remove(name);
         self.set_addresses(name, Addresses::new());
-        if !is_node_empty && self.has(Feature::RemovedServersNodesKept) {
+        if !is_node_empty && self.had(replay::REMOVED_SERVERS_NODES_KEPT) {
             // This row distinguishes the node from one that never belonged to a server.
             let row = Liveness { status: MemberStatus::Failed, since: w.time, wall: w.wall, index: w.index };
             self.liveness.put(name.clone(), row);
@@ -273,12 +273,11 @@ impl State {
     }
 }
 
-/// Registration of a server's own node, check and instance.
-fn registration(member: &Member, level: u32) -> Result<Register, Rejection> {
+/// Registration of a server's own node, check and instance. `is_tagged` adds the addresses by IP version.
+fn registration(member: &Member, is_tagged: bool) -> Result<Register, Rejection> {
     let text = |text: &str| -> Arc<str> { text.into() };
     let port = member.peer_address.rsplit_once(':');
     let port = port.and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
-    let is_tagged = level >= Feature::NodesTaggedByIpVersion.level();
     let by_version: &[&str] = match member.host.parse() {
         Ok(IpAddr::V4(_)) if is_tagged => &["lan_ipv4", "wan_ipv4"],
         Ok(IpAddr::V6(_)) if is_tagged => &["lan_ipv6", "wan_ipv6"],

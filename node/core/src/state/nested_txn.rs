@@ -7,11 +7,11 @@ use crate::{
     codec,
     command::{Guard, Put, Repeat},
     etcd::{EtcdRejection, KeyDelete, KeyOp, KeyOpResult, KeyPut, LeaseChoice, NestedTxn, TxnResult},
-    feature::Feature,
     id::Key,
     kv::{Compare, Kv, KvRow, OpenRevision, PastIndex, RangeRead, Selection, TxnBudget},
     limits,
     outcome::Rejection,
+    replay,
     time::WallTime,
     writer::Writer,
 };
@@ -81,7 +81,7 @@ impl Execution<'_> {
         let mut held = true;
         for compare in &txn.when {
             held = held
-                && if self.state.has(Feature::NestedTxnsOrderLeasesSigned) {
+                && if self.state.had(replay::NESTED_TXNS_ORDER_LEASES_SIGNED) {
                     before.holds_by(Compare::meets_with_signed_leases, compare, &mut self.budget)?
                 } else {
                     before.holds(compare, &mut self.budget)?

@@ -12,9 +12,9 @@ use super::{State, register::Maintenance};
 use crate::{
     catalog::Instance,
     command::{ExistingChecks, MemberStatus, Register, Registration, Service},
-    feature::Feature,
     id::{CheckKey, Index, InstanceId, InstanceKey, NodeName},
     outcome::{Outcome, Rejection},
+    replay,
     tree::Stamped,
     writer::Writer,
 };
@@ -44,7 +44,7 @@ impl State {
     ) -> Option<Registration> {
         let service = register.service.as_ref()?;
         let names_its_node = register.existing == ExistingChecks::Overwrite || register.node_update.is_some();
-        if names_its_node || !self.has(Feature::ServersShareInstances) {
+        if names_its_node || !self.had(replay::SERVERS_SHARE_INSTANCES) {
             return None;
         }
         let asked = &self.members.get(&self.resolve_node(&register.node))?.name;
@@ -144,7 +144,7 @@ impl State {
     pub(super) fn record_origin(&mut self, register: &Register, key: &InstanceKey) {
         if register.existing == ExistingChecks::Overwrite
             && register.node_update.is_some()
-            && self.has(Feature::ServersShareInstances)
+            && self.had(replay::SERVERS_SHARE_INSTANCES)
             && self.members.contains(&key.node)
         {
             self.origins.put(key.clone(), Origin::Catalog);
@@ -153,7 +153,7 @@ impl State {
 
     /// Records that the servers of a merged instance are those of the remaining one.
     pub(super) fn merge_origins(&mut self, from: &InstanceKey, to: &InstanceKey) {
-        if self.has(Feature::ServersShareInstances) {
+        if self.had(replay::SERVERS_SHARE_INSTANCES) {
             let servers: Vec<_> = self.servers_of(from).chain([&from.node]).cloned().collect();
             self.add_servers(to, servers);
         }

@@ -9,11 +9,11 @@ use crate::{
     catalog::HostRowId,
     command::{CheckKind, ExistingChecks, Register, Registration, Status},
     deadline::DeadlineKey,
-    feature::Feature,
     health::Check,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
     outcome::{Outcome, Rejection},
+    replay,
     time::{Time, Ttl},
     writer::Writer,
 };
@@ -70,7 +70,7 @@ impl State {
                 changed |= self.retain_checks(w, &key, stays);
             }
             // Like a renewal, a repeat leaves the row alone: it may have been updated since.
-            if !(repeated && self.has(Feature::PartialWrites)) {
+            if !(repeated && self.had(replay::PARTIAL_WRITES)) {
                 changed |= self.catalog.put_instance(w, node, service, &registration.service, content);
             }
             // A registration that replaces checks takes over only those that would stay.
@@ -298,7 +298,7 @@ impl State {
     /// Shortest gap between two heartbeats with this time to live. It is at most half of that, so that one of
     /// any series of timely repeats comes neither too early nor too late.
     fn heartbeat_gap_min(&self, ttl: Ttl) -> Ttl {
-        let is_short = self.has(Feature::ShortHeartbeatsCount) && ttl.0 < 2 * HEARTBEAT_GAP_MIN.0;
+        let is_short = self.had(replay::SHORT_HEARTBEATS_COUNT) && ttl.0 < 2 * HEARTBEAT_GAP_MIN.0;
         if is_short { Ttl(ttl.0.div_ceil(4)) } else { HEARTBEAT_GAP_MIN }
     }
 

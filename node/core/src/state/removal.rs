@@ -9,10 +9,9 @@
 use super::State;
 use crate::{
     command::{CheckKind, ExistingChecks, Register, Status},
-    feature::Feature,
     health::Check,
     id::{CheckKey, InstanceKey},
-    limits,
+    limits, replay,
     table::Table,
     time::Time,
     writer::Writer,
@@ -43,7 +42,7 @@ impl State {
     pub(super) fn record_first_pass(&mut self, key: &CheckKey, check: &Check) {
         if check.status != Status::Critical {
             self.removal_delays.never_passed.remove(key);
-        } else if self.has(Feature::NewInstancesGetAMinute)
+        } else if self.had(replay::NEW_INSTANCES_GET_A_MINUTE)
             && check.definition.service.is_some()
             && check.definition.deregister_after.is_some()
             && self.health.check(key).is_none()
@@ -70,7 +69,7 @@ impl State {
 
     /// Restarts the timers of an instance.
     pub(super) fn restart_removal(&mut self, w: &Writer, key: InstanceKey) {
-        if self.has(Feature::RegistrationsRestartRemoval) && self.health.has_critical_check(&key) {
+        if self.had(replay::REGISTRATIONS_RESTART_REMOVAL) && self.health.has_critical_check(&key) {
             self.removal_delays.registered.put(key, w.time);
         }
     }

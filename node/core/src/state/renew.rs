@@ -10,7 +10,6 @@ use crate::{
         Scope, Status, UpdateSource,
     },
     deadline::DeadlineKey,
-    feature::Feature,
     id::{CheckKey, InstanceKey, LeaseId, NodeName},
     outcome::{Outcome, Renewed},
     time::{Time, Ttl, WallTime},
@@ -67,8 +66,7 @@ impl State {
     }
 
     fn repeated_report(&self, update: &CheckUpdate) -> Option<Renewal> {
-        let is_unsupported = update.scope.is_hosts() && !self.has(Feature::AgentsOwnTheirRows);
-        if matches!(update.source, UpdateSource::Probe(_)) || is_unsupported {
+        if matches!(update.source, UpdateSource::Probe(_)) {
             return None;
         }
         let Ok(ReportTarget::Check(check)) = self.resolve_report(update) else {

@@ -9,11 +9,11 @@ use crate::{
         UpdateSource,
     },
     deadline::DeadlineKey,
-    feature::Feature,
     health::{Check, NO_RESPONSE, TTL_EXPIRED, ranking},
     id::{CheckId, CheckKey, Index, InstanceId, InstanceKey},
     limits,
     outcome::{Outcome, Rejection},
+    replay,
     time::Ttl,
     writer::Writer,
 };
@@ -47,7 +47,7 @@ impl State {
             self.put_check(w, Check { modify_index: w.index, ..after });
         } else if after == *check && !created {
             self.set_check_deadlines(w, &check.key(), &check);
-        } else if after.status == check.status && !created && self.has(Feature::OutputEventsDelayed) {
+        } else if after.status == check.status && !created && self.had(replay::OUTPUT_EVENTS_DELAYED) {
             self.note_output(w, &check, &after);
             self.store_output(w, after);
         } else {
@@ -71,11 +71,11 @@ impl State {
     pub(super) fn is_observed_failure(&self, check: &Check, update: &CheckUpdate) -> bool {
         let is_observation = match update.source {
             UpdateSource::Probe(_) => {
-                self.has(Feature::OnlySilenceIsHeld) && !update.output.starts_with(NO_RESPONSE)
+                self.had(replay::ONLY_SILENCE_IS_HELD) && !update.output.starts_with(NO_RESPONSE)
             }
             // With this output, a host's agent reports that the instance is silent.
             UpdateSource::Service | UpdateSource::ServiceOrImplicit(_) => {
-                self.has(Feature::OwnFailuresAreNotHeld) && !update.output.starts_with(TTL_EXPIRED)
+                self.had(replay::OWN_FAILURES_ARE_NOT_HELD) && !update.output.starts_with(TTL_EXPIRED)
             }
         };
         update.status == Status::Critical
@@ -125,7 +125,7 @@ impl State {
             // The second check of the instance `web` is `service:web:2`, as is the only check of an instance
             // `web:2`.
             Some(check)
-                if self.has(Feature::ReportsReachOwnChecks)
+                if self.had(replay::REPORTS_REACH_OWN_CHECKS)
                     && check.instance_key().as_ref() != Some(&instance) =>
             {
                 return Err(unknown());

@@ -16,11 +16,9 @@ mod saved;
 
 pub use self::{
     planner::Planner,
-    room::is_for_lack_of_room,
     saved::{RowStore, SavedState, Survey},
 };
-use super::State;
-use crate::{codec::DecodeError, command::Command, outcome::Rejection};
+use crate::{codec::DecodeError, outcome::Rejection};
 
 /// Reason for which a restore can't be planned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,59 +37,11 @@ impl From<DecodeError> for PlanError {
     }
 }
 
-/// Commands that restore a saved state. Those of one step may be executed in any order, and at the same time.
-/// Each may be repeated.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Restoration {
-    /// Steps in their order.
-    pub steps: Vec<Vec<Command>>,
-}
-
-impl Restoration {
-    /// All commands.
-    pub fn commands(&self) -> impl Iterator<Item = &Command> {
-        self.steps.iter().flatten()
-    }
-}
-
-impl State {
-    /// Commands that give this state the keys, the catalog, the prepared queries and the config entries of a
-    /// saved one. What is equal isn't changed, so the commands after an interrupted restore finish it.
-    ///
-    /// All sessions and leases end first. Keys of the saved state that would end with a lease are left out.
-    /// The nodes of servers, and what the cluster registers there itself, stay as they are. So do the
-    /// node and the lease of a host whose agent is alive. No removal leaves a tombstone.
-    ///
-    /// Identities, their credentials and the cluster's CA stay as they are. Invitations for servers and
-    /// operators are revoked, as by every restore.
-    ///
-    /// # Errors
-    /// The feature level in force doesn't support a command, or the result needs more than
-    /// the quota. Config entries beyond the limits on work need feature level 8.
-    pub fn restoration(&self, saved: &Self) -> Result<Restoration, Rejection> {
-        self.plan_at_once(saved).map_err(|error| match error {
-            PlanError::Refused(rejection) => rejection,
-            PlanError::Unreadable(_) => Rejection::invalid(error.to_string()),
-        })
-    }
-
-    fn plan_at_once(&self, saved: &Self) -> Result<Restoration, PlanError> {
-        let mut saved = Survey::new(self, None).of_state(saved)?;
-        self.check_room_for(&mut saved, None, false)?;
-        let (mut planner, mut steps) = (Planner::for_one_state(self, &saved), Vec::new());
-        while let Some(step) = planner.next_step(self, &mut saved)? {
-            step.iter().try_for_each(|command| self.admits(command))?;
-            steps.push(step);
-        }
-        steps.retain(|step| !step.is_empty());
-        Ok(Restoration { steps })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
+        Command, State,
         command::{
             CheckDefinition, CheckKind, Delete, Deregister, Entry, ExistingChecks, Guard, LeaseGrant,
             Locking, Member, NodeDefinition, Put, Register, Repeat, Request, Scope, Service, Status, Target,
@@ -240,12 +190,7 @@ mod tests {
         apply(&mut state, register("m", "new", Status::Passing));
         let (index, revision) = (state.index(), state.revision());
 
-        let mut at_once = state.clone();
-        for command in state.restoration(&saved).unwrap().commands() {
-            apply(&mut at_once, command.clone());
-        }
         assert!(restore(&mut state, &saved) > 0);
-        assert_eq!((keys(&at_once), services(&at_once)), (keys(&state), services(&state)));
         let key = |key: &str, lock_index| (key.to_owned(), "old".to_owned(), lock_index);
         // The lock of `a` was acquired once more since the snapshot, and nobody holds it now.
         assert_eq!(keys(&state), [key("a", 2), key("b", 0), key("c", 0), key("d", 0)]);
@@ -333,15 +278,8 @@ mod tests {
         }
         let mut state = cluster();
         apply(&mut state, Command::QuotaSet(limits::STATE_QUOTA_MIN));
-        let refused = state.restoration(&saved);
-        assert!(matches!(refused, Err(Rejection::QuotaExceeded { .. })), "{refused:?}");
-    }
-
-    #[test]
-    fn an_older_feature_level_refuses_a_restore_before_anything_is_changed() {
-        let mut saved = cluster();
-        apply(&mut saved, put("a", "x", None));
-        let refused = State::new().restoration(&saved);
-        assert!(matches!(refused, Err(Rejection::RulesTooLow { .. })), "{refused:?}");
+        let mut rows = Survey::new(&state, None).of_state(&saved).unwrap();
+        let refused = Planner::begin(&state, &mut rows, None).err();
+        assert!(matches!(refused, Some(PlanError::Refused(Rejection::QuotaExceeded { .. }))), "{refused:?}");
     }
 }

@@ -15,10 +15,10 @@ use crate::{
     command::{Dialect, Request, RequestId},
     deadline::DeadlineKey,
     dedup::Sessions,
-    feature::Feature,
     id::SessionId,
     limits,
     outcome::{Applied, Outcome, Rejection},
+    replay,
     time::Ttl,
     writer::Writer,
 };
@@ -84,7 +84,7 @@ impl State {
         };
         let author = &request.authorization.author;
         let is_clients =
-            self.has(Feature::SessionsHaveOwners) && self.is_authors_session(id.session, author)?;
+            self.had(replay::SESSIONS_HAVE_OWNERS) && self.is_authors_session(id.session, author)?;
         let Some(applied) = self.sessions.recall(id)? else {
             let needs = || Needs::at_apply(author, self).command(&request.command);
             return Ok(Recalled::New((is_clients && self.is_governed()).then(needs)));
@@ -98,7 +98,8 @@ impl State {
 
     pub(super) fn open_session(&mut self, w: &Writer, author: &RequestAuthor) -> Result<Outcome, Rejection> {
         let id = SessionId(w.index.0);
-        let limit = if author.dialect == Dialect::Internal || !self.has(Feature::SessionsReservedForServers) {
+        let limit = if author.dialect == Dialect::Internal || !self.had(replay::SESSIONS_RESERVED_FOR_SERVERS)
+        {
             limits::SESSIONS_MAX
         } else {
             limits::CLIENT_SESSIONS_MAX
@@ -107,11 +108,8 @@ impl State {
             self.evict_session(limit)?;
         }
         self.sessions.open(id);
-        let owner = Owner::of(author, &self.governance);
-        if self.has(Feature::SessionsHaveOwners) {
-            self.sessions.owners.put(id, owner);
-        } else {
-            self.sessions.local_owners.insert(id, owner);
+        if self.had(replay::SESSIONS_HAVE_OWNERS) {
+            self.sessions.owners.put(id, Owner::of(author, &self.governance));
         }
         self.extend_session(id);
         Ok(Outcome::SessionOpened(id))

@@ -4,10 +4,10 @@ use super::State;
 use crate::{
     command::Guard,
     event::{Change, Topic},
-    feature::Feature,
     id::{Index, LeaseId},
     limits,
     outcome::{Outcome, Rejection},
+    replay,
     stored::{ConfigUpdate, PreparedQuery, PreparedQueryUpdate, Stored, StoredDone, StoredItem, UserEvent},
     writer::Writer,
 };
@@ -92,7 +92,7 @@ impl State {
             return Ok(Outcome::Stored(StoredDone::GuardFailed));
         }
         let changes_chains = config.changes_chains(&update.change) && !update.change.is_restoring();
-        let is_bounded = self.has(Feature::WorkIsBounded);
+        let is_bounded = self.had(replay::WORK_IS_BOUNDED);
         let done = match update.change.entry() {
             Some(entry) if before.is_some_and(|row| row.content == *entry) => {
                 return Ok(Outcome::Stored(StoredDone::Stored));

@@ -10,9 +10,9 @@ use super::{State, member::SERVER_INSTANCE};
 use crate::{
     catalog::Instance,
     command::{CheckKind, ExistingChecks, Register, Service, Status},
-    feature::Feature,
     health::Check,
     id::{InstanceKey, NodeName},
+    replay,
     writer::Writer,
 };
 
@@ -31,7 +31,7 @@ impl State {
             return Vec::new();
         }
         let twin = |node: &NodeName| (node != own).then(|| self.twin_on(node, own, service)).flatten();
-        if self.has(Feature::ServersShareInstances) {
+        if self.had(replay::SERVERS_SHARE_INSTANCES) {
             self.nodes_of_servers().filter_map(twin).map(|row| row.key()).collect()
         } else {
             self.nodes_of_absent_servers().filter_map(twin).map(|row| row.key()).collect()
@@ -55,7 +55,7 @@ impl State {
         {
             return None;
         }
-        let is_apart = self.has(Feature::ServersShareInstances)
+        let is_apart = self.had(replay::SERVERS_SHARE_INSTANCES)
             && (self.is_of_catalog(&key)
                 || service.id.as_str() == SERVER_INSTANCE
                 || address.is_some_and(|address| is_loopback(&address))
@@ -120,7 +120,7 @@ impl State {
 
     /// True if a TTL check is critical while its twin isn't. Each report has reached only one of the two.
     fn has_missed_reports(&self, check: &Check, twin: &Check) -> bool {
-        self.has(Feature::ServersShareInstances)
+        self.had(replay::SERVERS_SHARE_INSTANCES)
             && check.definition.service == twin.definition.service
             && [check, twin].iter().all(|check| matches!(check.definition.kind, CheckKind::Ttl(_)))
             && check.status == Status::Critical

@@ -8,9 +8,9 @@ use crate::{
     catalog::HostRowId,
     deadline::DeadlineKey,
     event::{Change, Delta, Event},
-    feature::Feature,
     health::Check,
     id::{CheckKey, InstanceKey, NodeName},
+    replay,
     writer::Writer,
 };
 
@@ -74,14 +74,13 @@ impl State {
         }
     }
 
-    /// Tombstones of a node. `None` if the feature level in force has none.
-    pub(crate) fn tombstones_of(&self, node: &NodeName) -> Option<Vec<HostRowId>> {
-        let ids = self.host_tombstones.of(node).map(|(id, _)| id.clone());
-        self.has(Feature::AgentsOwnTheirRows).then(|| ids.collect())
+    /// Tombstones of a node.
+    pub(crate) fn tombstones_of(&self, node: &NodeName) -> Vec<HostRowId> {
+        self.host_tombstones.of(node).map(|(id, _)| id.clone()).collect()
     }
 
     fn keeps_tombstones(&self, node: &NodeName) -> bool {
-        self.has(Feature::AgentsOwnTheirRows) && self.host_lease(node).is_some()
+        self.had(replay::AGENTS_OWN_THEIR_ROWS) && self.host_lease(node).is_some()
     }
 
     fn add_tombstone(&mut self, w: &Writer, node: &NodeName, id: HostRowId) {

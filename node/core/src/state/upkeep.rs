@@ -5,11 +5,11 @@ use super::State;
 use crate::{
     command::{CatalogOp, CatalogRow, Command, Put, Register},
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
-    feature::Feature,
     id::{InstanceKey, Key},
     kv::TxnOp,
     limits,
     outcome::Rejection,
+    replay,
 };
 
 /// Greatest size of a value that counts as that of a lock, or of an entry in a registry.
@@ -38,7 +38,7 @@ impl Command {
 impl State {
     /// Checks that the quota has room for a command.
     pub(super) fn check_room(&self, command: &Command) -> Result<(), Rejection> {
-        if !command.grows(self.feature_level) {
+        if !self.is_growth(command) {
             return Ok(());
         }
         let room =
@@ -49,7 +49,8 @@ impl State {
     /// Checks that the quota has room for a registration. From level 10 on, that includes a reserve.
     pub(super) fn check_registration_quota(&self) -> Result<(), Rejection> {
         let reserve = (self.quota() / 8).min(limits::REGISTRATION_RESERVE_BYTES_MAX);
-        let has_room = self.has(Feature::RegistrationsHaveAReserve) && self.bytes() <= self.quota() + reserve;
+        let has_room =
+            self.had(replay::REGISTRATIONS_HAVE_A_RESERVE) && self.bytes() <= self.quota() + reserve;
         if has_room { Ok(()) } else { self.check_quota() }
     }
 

@@ -11,13 +11,13 @@ use crate::{
         GovernanceChange, Register, Registration, Target, Txn,
     },
     etcd::NestedTxn,
-    feature::Feature,
     id::{CheckId, CheckKey, InstanceId, LeaseId, NodeName},
     identity::{IdentityChange, IdentityRole, KeysChange},
     limits,
     link::LinkChange,
     mirror::MirrorUpdate,
     outcome::Rejection,
+    replay,
     stored::ConfigUpdate,
     work::{self, CATALOG_WRITE, LOOKUP, ROW_READ, ROW_WRITE, Work},
 };
@@ -76,7 +76,7 @@ impl State {
         &self,
         count: impl FnOnce(&mut WorkCounter<'_>) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
-        if !self.has(Feature::WorkIsBounded) {
+        if !self.had(replay::WORK_IS_BOUNDED) {
             return Ok(());
         }
         count(&mut WorkCounter::new(self, limits::COMMAND_WORK_MAX))

@@ -12,7 +12,6 @@ use std::{
 
 use super::config_entry::{ConfigChange, ConfigEntries, ConfigKey, ConfigKind, ServiceTarget};
 use crate::{
-    id::Index,
     limits,
     outcome::Rejection,
     work::{self, LOOKUP},
@@ -111,20 +110,6 @@ impl ConfigEntries {
         check.exceeded.map_or(Ok(check.steps), Err)
     }
 
-    /// True if one of these changes, made one after another, exceeds a limit on work or targets.
-    pub(crate) fn exceeds_limits<'a>(&self, mut changes: impl Iterator<Item = &'a ConfigChange>) -> bool {
-        let mut config = self.clone();
-        changes.any(|change| {
-            let changes_chains = config.changes_chains(change);
-            let Some(entry) = change.entry() else {
-                config.remove(&change.key());
-                return false;
-            };
-            config.put(entry, Index(0));
-            changes_chains && config.count_chains(&entry.key()).is_err()
-        })
-    }
-
     fn run_bounded_check(&self, changed: &ConfigKey) -> (ChainCheck, Result<(), String>) {
         let mut check = ChainCheck {
             // The protocol of all services belongs to the operators, who must be able to set it whatever
@@ -212,6 +197,7 @@ impl ConfigEntries {
 
 #[cfg(test)]
 mod tests {
+    use crate::id::Index;
     use proptest::{prelude::*, sample::select};
 
     use super::*;

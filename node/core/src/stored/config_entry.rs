@@ -14,7 +14,6 @@ use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
     codec,
     command::Guard,
-    feature::Feature,
     id::{Index, check_name},
     limits,
     mesh::{ANY_SERVICE, Intention},
@@ -337,15 +336,6 @@ impl ConfigChange {
     /// True for the changes of a restore.
     pub(crate) fn is_restoring(&self) -> bool {
         matches!(self, Self::Restore(_) | Self::Discard(_))
-    }
-
-    /// Newest feature that the change needs.
-    pub(crate) fn feature(&self) -> Feature {
-        match self {
-            Self::Set(entry) if !entry.intentions.is_empty() => Feature::Mesh,
-            Self::Set(_) | Self::Remove(_) => Feature::ConfigEntries,
-            Self::Restore(_) | Self::Discard(_) => Feature::ConfigRestore,
-        }
     }
 
     /// True if the change makes the state grow. Then it is rejected when the quota is used up.

@@ -1,8 +1,8 @@
 //! Order in which a restore changes config entries.
 //!
-//! A change is refused if a discovery chain wouldn't compile after it, so the order is found by trying the
-//! changes on a copy. For some there is none: two resolvers may fail over to each other's subsets. These come
-//! last, as changes that aren't checked. Their chains compile again after the last of them.
+//! No change of a restore is checked, so that none fails halfway. But each discovery chain should compile after each of
+//! them, so the order is found by trying the changes on a copy. For some there is none: two resolvers may fail over to
+//! each other's subsets. These come last, and their chains compile again after the last of them.
 
 use super::{
     chain_check::Services,
@@ -21,9 +21,7 @@ const CHAINED_KINDS: [ConfigKind; 5] = [
 
 impl ConfigEntries {
     /// Steps that turn these entries into the saved ones. The changes of one step may be made in any order.
-    /// Without `may_skip_checks` they are plain ones, unless the leader would refuse these: the restore then
-    /// needs a higher feature level, and doesn't fail halfway.
-    pub(crate) fn restoration(&self, saved: &Self, may_skip_checks: bool) -> Vec<Vec<ConfigChange>> {
+    pub(crate) fn restoration(&self, saved: &Self) -> Vec<Vec<ConfigChange>> {
         let removals = self.rows.iter().filter(|(key, _)| !saved.rows.contains(key));
         let removals = removals.map(|(key, _)| ConfigChange::Remove(key.clone()));
         let writes = saved
@@ -40,12 +38,9 @@ impl ConfigEntries {
         let mut steps = vec![other_removals];
         steps.extend(self.clone().group_independent(ordered));
         // Removals come first, because the number of entries has a limit.
-        let (writes, removals) = left.into_iter().map(unchecked).partition(|change| change.entry().is_some());
+        let (writes, removals) = left.into_iter().partition(|change| change.entry().is_some());
         steps.extend([removals, writes, other_writes]);
-        if may_skip_checks || self.exceeds_limits(steps.iter().flatten()) {
-            steps = steps.into_iter().map(|step| step.into_iter().map(unchecked).collect()).collect();
-        }
-        steps
+        steps.into_iter().map(|step| step.into_iter().map(unchecked).collect()).collect()
     }
 
     /// Takes changes from `left` in an order in which all chains compile after each.

@@ -9,7 +9,6 @@ use super::{StoredRow, regex_cache::RegexCache, template::MatchedName};
 use crate::{
     access::SecretHash,
     codec,
-    feature::Feature,
     id::{CheckId, Index, LeaseId},
     limits,
     outcome::Rejection,
@@ -131,14 +130,6 @@ impl PreparedQueryUpdate {
         match self {
             Self::Create(query) | Self::Replace(query) | Self::ReplaceAt(query, _) => Some(query),
             Self::Remove(_) | Self::RemoveAt(..) => None,
-        }
-    }
-
-    /// Newest feature that the change needs.
-    pub(crate) const fn feature(&self) -> Feature {
-        match self {
-            Self::Create(_) | Self::Replace(_) | Self::Remove(_) => Feature::PreparedQueries,
-            Self::ReplaceAt(..) | Self::RemoveAt(..) => Feature::GuardedQueryChanges,
         }
     }
 }

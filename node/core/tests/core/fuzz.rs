@@ -39,7 +39,7 @@ fn entry(bytes: &[u8]) {
     };
     // Each format belongs to other feature levels.
     let level = if bytes[0] == 1 { 1 } else { RULES_KNOWN };
-    let written = codec::encode_entry(&entry, level);
+    let written = codec::encode_entry(&entry);
     assert!(written.len() <= bytes.len());
     assert_eq!(codec::decode_entry(&written).as_ref(), Ok(&entry));
     // Applying any decodable entry must not stop the node.
@@ -148,9 +148,9 @@ fn entries() {
     for (command, level) in
         commands().into_iter().flat_map(|command| [(command.clone(), 1), (command, RULES_KNOWN)])
     {
-        let bytes = codec::encode_entry(&entry_of(vec![command]), level);
+        let bytes = codec::encode_entry(&entry_of(vec![command]));
         let entry = codec::decode_entry(&bytes).expect("honest bytes");
-        assert_eq!(codec::encode_entry(&entry, level), bytes, "honest bytes come back as they were");
+        assert_eq!(codec::encode_entry(&entry), bytes, "honest bytes come back as they were");
         corpus.push(bytes);
     }
     fuzz("entry", &corpus, entry);

@@ -12,7 +12,7 @@ use crate::script::{lists, requests_of};
 /// Applies a line of a script, decoded as from the log.
 fn apply(state: &mut State, line: &str) {
     let entry = Entry { time: Time(1), wall: WallTime(1), requests: requests_of(line).expect("commands") };
-    let entry = codec::decode_entry(&codec::encode_entry(&entry, state.rules())).expect("an entry");
+    let entry = codec::decode_entry(&codec::encode_entry(&entry)).expect("an entry");
     assert!(state.apply(&entry).applied.iter().all(|applied| applied.result.is_ok()), "{line}");
 }
 

@@ -111,7 +111,7 @@ fn run(level: u32, steps: &[Step], range: &KeyRange) {
                 let now = answers::all(&state);
                 answers::compare(&answers, &now, &batch.events, since, &state);
                 answers = now;
-                log.push(codec::encode_entry(&entry, level));
+                log.push(codec::encode_entry(&entry));
             }
         }
     }
@@ -405,7 +405,7 @@ fn replayed(log: &[Vec<u8>]) -> State {
     let mut state = State::new();
     for bytes in log {
         let entry = codec::decode_entry(bytes).expect("an entry comes back");
-        assert_eq!(codec::encode_entry(&entry, state.rules()), *bytes);
+        assert_eq!(codec::encode_entry(&entry), *bytes);
         state.apply(&entry);
     }
     state

@@ -126,7 +126,7 @@ fn log(level: u32, name: &str, entries: impl IntoIterator<Item = Entry>) -> Stri
     let (mut replay, mut words) = (Replay::default(), String::new());
     for entry in entries {
         let is_admitted = entry.requests.iter().all(|request| replay.state.admits(&request.command).is_ok());
-        let encoded = codec::encode_entry(&entry, replay.state.rules());
+        let encoded = codec::encode_entry(&entry);
         if is_admitted && entry.unknown_rules().is_none() && encoded.len() <= ENTRY_BYTES_MAX {
             replay.apply(&encoded);
             let _ = write!(words, " {}", script::hex(&encoded));

@@ -184,8 +184,7 @@ impl Script {
     fn apply(&mut self, requests: Vec<Request>) -> String {
         let entry = Entry { time: self.now, wall: WallTime(self.now.0), requests };
         // The entry is encoded and decoded first, as in the log.
-        let entry = codec::decode_entry(&codec::encode_entry(&entry, self.state.rules()))
-            .expect("an entry comes back");
+        let entry = codec::decode_entry(&codec::encode_entry(&entry)).expect("an entry comes back");
         let batch = self.state.apply(&entry);
         self.entries.push(entry);
         // Scripts that reach a bound of the catalog would take minutes.
@@ -429,7 +428,7 @@ fn bytes(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
     let level = args.take_key("rules").unwrap_or("1").parse()?;
     let requests = vec![request(pos(args)?, args)?];
     let entry = Entry { time: Time(1), wall: WallTime(2), requests };
-    let bytes = codec::encode_entry(&entry, level);
+    let bytes = codec::encode_entry(&entry);
     assert_eq!(codec::decode_entry(&bytes)?, entry, "an entry comes back");
     Ok(hex(&bytes))
 }

@@ -132,13 +132,13 @@ pub struct HostRegistration {
     pub problems: Vec<String>,
 }
 
-/// Renewal of a host's lease. Agents of release 0.4.0 send no body.
+/// Renewal of a host's lease.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct LeaseRenewal {
     /// Problems for `spine doctor`.
     pub problems: Vec<String>,
-    /// Rows whose repeats the agent wants to answer. Agents before release 0.6.0 answer none.
+    /// Rows whose repeats the agent wants to answer.
     pub timing: Option<TimingRequest>,
     /// As in the [`HostRegistration`].
     pub reports_misses: bool,
@@ -200,8 +200,8 @@ pub struct HostState<I, C> {
     pub instances: Vec<I>,
     /// Its checks, and those of its instances.
     pub checks: Vec<C>,
-    /// `None` below feature level 8.
-    pub removed: Option<Removed>,
+    /// Rows that were removed on purpose.
+    pub removed: Removed,
     /// Requests that need rights. `Open` in a dry run.
     pub mode: Mode,
     /// True if the mode `all` shows every service and node to everybody.
@@ -254,7 +254,7 @@ pub struct ServerList {
     pub servers: Vec<ServerEntry>,
 }
 
-/// List of servers with the [`Pace`]. Servers before release 0.6.0 and those of small clusters send the list alone.
+/// List of servers with the [`Pace`]. Servers of small clusters send the list alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ServerNews {

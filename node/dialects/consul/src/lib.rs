@@ -83,7 +83,6 @@ pub use self::{
         class::{AtAgent, ResponseSize, RouteClass},
         classify, routes,
     },
-    session::lifetime::is_short_session,
 };
 use self::{cache::Cache, shared::SharedResponses};
 

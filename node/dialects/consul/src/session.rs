@@ -7,10 +7,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use spine_core::{
-    AllLeases, CheckId, Command, Feature, LeaseEnd, LeaseId, LeaseOpen, LeaseTerms, LeaseView, NodeName,
-    OneLease, Outcome, Rejection, Renewal, Renewed, SpelledLeaseOpen, Ttl, TtlTexts, WithTtlTexts, limits,
+    AllLeases, CheckId, Command, LeaseEnd, LeaseId, LeaseOpen, LeaseTerms, LeaseView, NodeName, OneLease,
+    Outcome, Rejection, Renewal, Renewed, SpelledLeaseOpen, Ttl, TtlTexts, WithTtlTexts, limits,
 };
-use spine_registry::{draw::LEASE_ID_ATTEMPTS, read::Read, registry::Consistency};
+use spine_registry::{draw::LEASE_ID_ATTEMPTS, registry::Consistency};
 
 use super::{
     body,
@@ -59,11 +59,9 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     }
     let body: SessionBody =
         if call.body.is_empty() { SessionBody::default() } else { body::decode_leniently(&call)? };
-    let given = ttl(&body.ttl)?;
+    let ttl = ttl(&body.ttl)?.map(|given| lifetime::of(&body.name, given));
     // Only with its text can a session show another TTL than that of its lease.
-    let keeps_text = call.registry().rules() >= Feature::SpellingsKept.level();
-    let ttl = if keeps_text { given.map(|given| lifetime::of(&body.name, given)) } else { given };
-    let ttl_text = (keeps_text && body.ttl != in_seconds(ttl)).then(|| Arc::<str>::from(body.ttl.as_str()));
+    let ttl_text = (body.ttl != in_seconds(ttl)).then(|| Arc::<str>::from(body.ttl.as_str()));
     let names_node = !body.node.is_empty();
     let mut terms = terms(&call, body)?;
     if !names_node && let Some(node) = node_of_checks(&call, &terms).await? {
@@ -210,11 +208,8 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     Ok(call.json(&[session]))
 }
 
-/// Renewal that lets a session last twice its TTL, if the feature level allows that.
+/// Renewal that lets a session last twice its TTL.
 async fn renewal(call: &Call, id: LeaseId) -> Renewal {
-    if call.registry().rules() < Feature::DoubledRenewals.level() {
-        return Renewal::Lease(id);
-    }
     // The renewal itself reports what is wrong. No session that this server doesn't know yet is short,
     // because it has applied the entry that raised the level.
     match call.query_local(&WithTtlTexts(OneLease(id))).await {

@@ -9,11 +9,11 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::{SinkExt, channel::mpsc};
 use http::StatusCode;
-use spine_core::{Answer, Feature, Index, StateSnapshot, WholeState};
+use spine_core::{Answer, Index, StateSnapshot, WholeState};
 use spine_registry::{
     read::Read,
     registry::Consistency,
-    snapshot_file::{ArchiveMeta, ArchiveWriter, Head, Writer},
+    snapshot_file::{ArchiveMeta, ArchiveWriter, Head},
     snapshot_upload::{self, UploadError},
     view::View,
 };
@@ -63,8 +63,6 @@ async fn save(call: Call) -> HandlerResult {
         release: call.settings().version.to_string(),
     };
     let headers = requested.headers(header.index, &status);
-    // Until the upgrade is final, a server of the earlier release must be able to restore the file.
-    let form = if header.rules >= Feature::SnapshotsInArchives.level() { Form::Archive } else { Form::Plain };
     let (mut parts, sent) = mpsc::channel(PARTS_AHEAD);
     // The task ends with the snapshot, with the connection, or after a timeout. Nothing waits for it.
     tokio::spawn(async move {
@@ -72,7 +70,7 @@ async fn save(call: Call) -> HandlerResult {
         let sent = tokio::select! {
             biased;
             error = held.evicted() => Err(io::Error::other(error)),
-            sent = send(&call, state.into(), &head, form, &mut parts) => sent,
+            sent = send(&call, state.into(), &head, &mut parts) => sent,
         };
         // A client that is too slow or loses its right gets a broken response, so that it doesn't take the file
         // for complete.
@@ -81,45 +79,13 @@ async fn save(call: Call) -> HandlerResult {
             let _ = parts.clone().try_send(Err(error));
         }
     });
-    Ok(Reply::stream(form.content_type(), sent).with_all(headers))
+    Ok(Reply::stream("application/x-gzip", sent).with_all(headers))
 }
 
-/// Form in which a snapshot file is sent.
-#[derive(Clone, Copy)]
-enum Form {
-    Plain,
-    Archive,
-}
-
-impl Form {
-    fn content_type(self) -> &'static str {
-        match self {
-            Self::Plain => "application/octet-stream",
-            Self::Archive => "application/x-gzip",
-        }
-    }
-}
-
-async fn send(
-    call: &Call,
-    state: Arc<StateSnapshot>,
-    head: &Head,
-    form: Form,
-    parts: &mut Parts,
-) -> io::Result<()> {
-    let rest = match form {
-        Form::Plain => {
-            let mut writer = Writer::new(Vec::new(), head)?;
-            send_chunks(call, &state, parts, |chunk| writer.chunk(chunk).map(|()| writer.take())).await?;
-            writer.finish()?.1
-        }
-        Form::Archive => {
-            let mut writer = ArchiveWriter::new(head, &describe(call, state.clone()).await?)?;
-            send_chunks(call, &state, parts, |chunk| writer.chunk(chunk)).await?;
-            writer.finish()?
-        }
-    };
-    send_part(parts, rest).await
+async fn send(call: &Call, state: Arc<StateSnapshot>, head: &Head, parts: &mut Parts) -> io::Result<()> {
+    let mut writer = ArchiveWriter::new(head, &describe(call, state.clone()).await?)?;
+    send_chunks(call, &state, parts, |chunk| writer.chunk(chunk)).await?;
+    send_part(parts, writer.finish()?).await
 }
 
 /// Describes a state for its archive. The state is encoded once more for this, so that no copy of it is kept.

@@ -1,7 +1,7 @@
 //! `/v1/txn`: atomic transactions with conditions.
 //!
 //! Transactions that only concern keys become a [`Txn`] of the core. Those that concern the catalog or
-//! sessions become a [`CatalogTxn`], which requires feature level 2. A read-only transaction is executed as a
+//! sessions become a [`CatalogTxn`]. A read-only transaction is executed as a
 //! read, with the consistency of the request.
 
 mod catalog;
@@ -20,7 +20,7 @@ use spine_model::{
     Ignored, Reader,
     syntax::{self, Object},
 };
-use spine_registry::{read::Read, registry::Consistency, transaction};
+use spine_registry::{registry::Consistency, transaction};
 
 use self::{
     catalog::{CheckOpBody, NodeBody, RequestedRow, ServiceOpBody, TxnSession},
@@ -113,7 +113,7 @@ async fn apply_to_keys(call: &Call, asked: &[RequestedOp], then: Vec<TxnOp>) -> 
 }
 
 async fn apply_to_catalog(call: &Call, asked: &[RequestedOp], ops: Vec<CatalogOp>) -> HandlerResult {
-    let txn = CatalogTxn { ops }.for_rules(call.registry().rules());
+    let txn = CatalogTxn { ops };
     if txn.is_read_only() {
         let found = call.query(&ReadCatalogTxn(txn)).await?;
         let reply = answer(call, asked, found.value.map_err(Failure::from))?;

@@ -19,8 +19,8 @@ pub(super) fn direct_client(api: &Api, expects_no_leader: bool, response: &mut H
     }
 }
 
-/// True for the Rust client, which has only tonic's name before release 0.6.0, and for the calls that an agent
-/// makes for it. It tries another server after either code. But it takes `not_ready` from all its servers for a
+/// True for the Rust client, and for the calls that an agent makes for it under tonic's name.
+/// It tries another server after either code. But it takes `not_ready` from all its servers for a
 /// cluster that can't be reached, and gives up, while after `no_leader` it retries until its deadline.
 pub(super) fn expects_no_leader(headers: &HeaderMap) -> bool {
     let name = headers.get(USER_AGENT).map(HeaderValue::as_bytes);

@@ -53,10 +53,7 @@ mod watch;
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use spine_core::{
-    Applied, Command, Dialect, Index, InstanceId, NodeName, Outcome, Query, Rejection, Revision, ServiceName,
-    Ttl,
-};
+use spine_core::{Applied, Command, Dialect, Index, NodeName, Outcome, Query, Rejection, Revision, Ttl};
 use spine_proto::v1;
 pub use spine_registry::bearer::credential_of;
 use spine_registry::{
@@ -113,11 +110,6 @@ pub trait Host: Debug + Send + Sync + 'static {
 
     /// Reports that the file was used, so that it can be removed.
     fn bootstrap_was_reset(&self) {}
-
-    /// Service of the instance with this id, if a file of this server defines it. It must not block.
-    fn defined_service(&self, _id: &InstanceId) -> Option<ServiceName> {
-        None
-    }
 
     /// Settings with which the server's DNS reads the registry. It must not block. `None` if it has no DNS.
     fn dns_access(&self) -> Option<spine_registry::feed::DnsAccess> {

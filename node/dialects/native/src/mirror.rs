@@ -134,7 +134,6 @@ fn encode(
     guards: &SafeguardsView,
     now: WallTime,
 ) -> v1::MirrorStatus {
-    let safeguards = guards.safeguards.as_deref();
     let texts = |notes: &[Arc<str>]| notes.iter().map(ToString::to_string).collect();
     let owner = |(prefix, side): (&Key, &Side)| v1::PrefixOwner {
         prefix: prefix.clone(),
@@ -149,9 +148,9 @@ fn encode(
         cutover: cutover.map(|cutover| owner((&cutover.prefix, &cutover.to))),
         cutover_notes: texts(&mirror.cutover_notes),
         notes: texts(&mirror.notes),
-        safeguards: safeguards.map_or_default(encode_safeguards),
-        keeps_safeguards: safeguards.is_some(),
-        cutover_forced: safeguards.is_some_and(|all| all.is_cutover_forced),
+        safeguards: encode_safeguards(&guards.safeguards),
+        keeps_safeguards: true,
+        cutover_forced: guards.safeguards.is_cutover_forced,
         time_ms: guards.time.0,
     }
 }

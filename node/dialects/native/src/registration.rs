@@ -6,8 +6,8 @@ pub mod encode;
 use std::{collections::BTreeSet, sync::Arc};
 
 use spine_core::{
-    Check, CheckDetails, CheckId, Command, Feature, FindInstance, Index, InstanceKey, InstanceUpdate,
-    Outcome, PartialRegistration, PlanSidecar, Registration, Rejection, ReplacedBy, Scope, SidecarSource,
+    Check, CheckId, Command, FindInstance, Index, InstanceKey, Outcome, PartialRegistration, PlanSidecar,
+    Registration, ReplacedBy, Scope, SidecarSource,
     access::{Access, Need, Resource},
     state::ReplacedRows,
 };
@@ -65,29 +65,11 @@ impl Api {
         request: v1::UpdateInstanceRequest,
     ) -> Result<v1::UpdateInstanceResponse, Error> {
         let update = decode::instance_update(request, self.name.clone())?;
-        self.check_not_defined(cx, &update)?;
         let asked = InstanceKey { node: update.node.clone(), id: update.id.clone() };
         let is_named = update.scope == Scope::Node;
         let (index, changed) = self.propose_registration(cx, Command::InstanceUpdate(update.into())).await?;
         let node = if is_named { asked.node } else { self.located(cx, asked).node };
         Ok(v1::UpdateInstanceResponse { index: index.0, node: node.to_string(), changed })
-    }
-
-    /// Refuses an update that this server's definition files would undo. The core refuses it for any server's,
-    /// but only if they were registered at feature level 9.
-    fn check_not_defined(&self, cx: &Context, update: &InstanceUpdate) -> Result<(), Error> {
-        let InstanceUpdate { node, id, ignores_agent, .. } = update;
-        let host =
-            self.settings.host.as_ref().filter(|_| !ignores_agent && node.folded() == self.name.folded());
-        let Some(service) = host.and_then(|host| host.defined_service(id)) else { return Ok(()) };
-        self.registry.newest_view(cx).require(Need::named(
-            Access::Write,
-            Resource::Service,
-            service.as_str(),
-        ))?;
-        invalid(format!(
-            "a file of the server {node} defines {id:?}, and would undo this change at the next start; change the file there and reload, or force it"
-        ))
     }
 
     /// Command for a registration. The common one is made without a read.
@@ -97,26 +79,11 @@ impl Api {
         mut partial: PartialRegistration,
         whole_monitors: &BTreeSet<CheckId>,
     ) -> Result<Command, Error> {
-        let level = self.registry.rules();
-        let completes_at_apply = level >= Feature::PartialWrites.level();
-        let has_monitors = partial.registration.checks.values().any(|details| !details.monitor.is_empty());
-        if completes_at_apply && !has_monitors {
-            return Ok(Command::PartialRegistration(partial.into()));
+        if partial.registration.checks.values().any(|details| !details.monitor.is_empty()) {
+            let stored = self.replaced_by(cx, &partial.registration).await?;
+            restore_monitors(&mut partial.registration, &stored, whole_monitors);
         }
-        let stored = self.replaced_by(cx, &partial.registration).await?;
-        restore_monitors(&mut partial.registration, &stored, whole_monitors);
-        if completes_at_apply {
-            return Ok(Command::PartialRegistration(partial.into()));
-        }
-        // Until all servers know that command, a write between the read and this one may be lost.
-        let whole = stored.complete(&partial);
-        let has_alias = whole.checks.values().any(CheckDetails::is_alias);
-        // Below feature level 3, `into_command` would drop these details. `Registration` is refused there.
-        Ok(if whole.node.is_empty() && whole.service.is_empty() && !has_alias && !has_monitors {
-            whole.into_command(level)
-        } else {
-            Command::Registration(whole.into())
-        })
+        Ok(Command::PartialRegistration(partial.into()))
     }
 
     /// Reads the rows that a registration replaces.
@@ -142,14 +109,9 @@ impl Api {
         let proxy = Arc::make_mut(draft.service.proxy.get_or_insert_default());
         (proxy.destination, proxy.destination_id) =
             (instance.name.as_str().into(), instance.id.as_str().into());
-        let draft = Command::Registration(draft.into());
-        draft.check_sent()?;
+        Command::Registration(draft.into()).check_sent()?;
         let is_on_host = self.replaced_by(cx, main).await?.is_on_host;
         self.registry.newest_view(cx).require(need)?;
-        let (needed, current) = (draft.rules(), self.registry.rules());
-        if current < needed {
-            return Err(Rejection::RulesTooLow { needed, current, older: Vec::new() }.into());
-        }
         if is_on_host {
             // The agent would probe the sidecar, at an address that the sender has chosen.
             return invalid(format!(

@@ -6,8 +6,7 @@ mod put;
 
 use spine_core::{
     CatalogDone, CatalogKey, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, CheckId, CheckKey,
-    InstanceId, InstanceKey, OpUnmet, Outcome, RULES_KNOWN, ReadCatalogTxn, Revision, TxnOp,
-    limits::TXN_OPS_MAX,
+    InstanceId, InstanceKey, OpUnmet, Outcome, ReadCatalogTxn, Revision, TxnOp, limits::TXN_OPS_MAX,
 };
 use spine_proto::v1::{
     self, catalog_key::Key as WireKey, held_lock::Lock as WireLock, transact_op::Op as WireOp,
@@ -106,8 +105,7 @@ fn decode_transaction(
     for op in wire {
         ops.push(operation(view, &ops, op)?);
     }
-    // Not for the level in force, which would drop the details that it lacks. Such a command is refused.
-    Ok((CatalogTxn { ops }.for_rules(RULES_KNOWN), LockConditions(positions)))
+    Ok((CatalogTxn { ops }, LockConditions(positions)))
 }
 
 fn operation(view: &View, earlier: &[CatalogOp], wire: v1::TransactOp) -> Decoded<CatalogOp> {

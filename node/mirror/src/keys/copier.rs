@@ -492,7 +492,7 @@ impl<'a> KeyCopier<'a> {
         });
         // `spine mirror end` gives all keys to Spine, and may have only these notes to decide by.
         let locked = self.known.lock_note(&self.ownership, self.locked_with_copy.iter(), Side::Spine);
-        [unfit, locked, self.slot.unstored_plan(), self.late.note()].into_iter().flatten().collect()
+        [unfit, locked, self.late.note()].into_iter().flatten().collect()
     }
 
     fn store(&self, side: Side) -> &'a dyn KeyStore {

@@ -92,9 +92,8 @@ pub(crate) trait SpineKeyStore: KeyStore + RecordStore {
     /// True if a key existed at a revision. False if that revision is compacted.
     async fn had(&self, key: &Key, revision: u64) -> Result<bool>;
 
-    /// Makes Spine continue above a number of the old registry. Returns false if it can't, because its
-    /// upgrade isn't final.
-    async fn skip(&self, position: OldPosition) -> Result<bool>;
+    /// Makes Spine continue above a number of the old registry.
+    async fn skip(&self, position: OldPosition) -> Result<()>;
 
     /// Completes a cutover, or gives it up.
     async fn finish_cutover(&self, cutover: &Cutover, completes: bool, notes: Vec<String>) -> Result<()>;

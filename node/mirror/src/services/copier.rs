@@ -371,7 +371,7 @@ impl ServiceCopier {
         } else if let Some((service, error)) = self.failed.first_key_value() {
             condition.behind(format!("{} can't be copied, such as {service:?}: {error}", self.failed.len()));
         } else if safety.guard.memory().contains(&true) {
-            condition.holding(safety.slot.unstored_plan().into_iter().collect());
+            condition.holding(Vec::new());
         } else if self.has_swept {
             condition.synced(Vec::new());
         } else {

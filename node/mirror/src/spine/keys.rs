@@ -63,18 +63,10 @@ impl KeyStore for Spine {
     }
 
     fn objection(&self, key: &Key, content: &Content) -> Option<&'static str> {
-        let (value_bytes_max, reason) = match (self.has_etcds_clients, self.is_upgraded()) {
-            (false, _) => {
-                (limits::VALUE_BYTES_MAX, "Spine stores keys of up to 4 KiB and values of up to 512 KiB")
-            }
-            (true, false) => (
-                limits::VALUE_BYTES_MAX,
-                "Spine stores keys of up to 4 KiB, and values of up to 512 KiB until `spine upgrade finalize`",
-            ),
-            (true, true) => (
-                limits::LARGE_VALUE_BYTES_MAX,
-                "Spine stores keys of up to 4 KiB and values of up to 1.5 MiB",
-            ),
+        let (value_bytes_max, reason) = if self.has_etcds_clients {
+            (limits::LARGE_VALUE_BYTES_MAX, "Spine stores keys of up to 4 KiB and values of up to 1.5 MiB")
+        } else {
+            (limits::VALUE_BYTES_MAX, "Spine stores keys of up to 4 KiB and values of up to 512 KiB")
         };
         (key.len() > limits::KEY_BYTES_MAX || content.value.len() > value_bytes_max).then_some(reason)
     }
@@ -116,15 +108,12 @@ impl SpineKeyStore for Spine {
         }
     }
 
-    async fn skip(&self, position: OldPosition) -> Result<bool> {
-        if !self.is_upgraded() {
-            return Ok(false);
-        }
+    async fn skip(&self, position: OldPosition) -> Result<()> {
         let request = match position {
             OldPosition::Index(index) => update_mirror_request::Update::SkipIndex(index.0),
             OldPosition::Revision(revision) => update_mirror_request::Update::SkipRevision(revision.0),
         };
-        self.update(request).await.map(|()| true)
+        self.update(request).await
     }
 
     async fn finish_cutover(&self, cutover: &Cutover, completes: bool, notes: Vec<String>) -> Result<()> {

@@ -4,8 +4,6 @@ mod catalog;
 mod identity;
 mod keys;
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -29,22 +27,13 @@ pub(crate) struct Spine {
     lease: Bytes,
     /// True if the old registry is etcd. Only through etcd's API can clients write large values.
     pub(crate) has_etcds_clients: bool,
-    /// True once a read of the record has said that the cluster can store safeguards. The same feature level
-    /// brings skips and copies of large values.
-    keeps_safeguards: AtomicBool,
     /// Greatest cluster time that was read, in milliseconds, and the moment of that read.
     clock: Mutex<(u64, Instant)>,
 }
 
 impl Spine {
     pub(crate) fn new(client: Client, lease: Bytes) -> Self {
-        Self {
-            client,
-            lease,
-            has_etcds_clients: false,
-            keeps_safeguards: AtomicBool::new(false),
-            clock: Mutex::new((0, Instant::now())),
-        }
+        Self { client, lease, has_etcds_clients: false, clock: Mutex::new((0, Instant::now())) }
     }
 
     pub(crate) fn without_lock(client: Client) -> Self {
@@ -61,15 +50,10 @@ impl Spine {
         let missing =
             || Error::Conflict("no registry is mirrored: start `spine mirror consul|etcd URL` first".into());
         let status = self.client.admin.mirror().await?.ok_or_else(missing)?;
-        self.keeps_safeguards.fetch_or(status.keeps_safeguards, Ordering::Relaxed);
         if status.time_ms > self.now() {
             *self.clock.lock() = (status.time_ms, Instant::now());
         }
         Ok(status)
-    }
-
-    fn is_upgraded(&self) -> bool {
-        self.keeps_safeguards.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn begin_cutover(&self, cutover: &Cutover, force: bool) -> Result<()> {
@@ -84,11 +68,7 @@ impl RecordStore for Spine {
         Ok(record(&self.status().await?))
     }
 
-    async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<bool> {
-        // A server of release 0.4.0 couldn't even decode the request.
-        if !self.is_upgraded() {
-            return Ok(false);
-        }
+    async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<()> {
         let wire = v1::MirrorSafeguard {
             subject: Some(match subject {
                 Subject::Cluster => WireSubject::Cluster(v1::MirrorWhole {}),
@@ -100,8 +80,7 @@ impl RecordStore for Spine {
             summary: safeguard.summary.to_string(),
             confirmed: false,
         };
-        self.update(Update::Remember(wire)).await?;
-        Ok(true)
+        self.update(Update::Remember(wire)).await
     }
 
     fn now(&self) -> u64 {

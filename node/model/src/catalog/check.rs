@@ -16,7 +16,7 @@ const INTERVAL_MIN: Ttl = Ttl::seconds(1);
 /// Default timeout of a probe.
 const TIMEOUT_DEFAULT: Ttl = Ttl::seconds(10);
 
-/// Check definition with the details that exist since feature level 3.
+/// Check definition with its details.
 pub type DetailedCheck = (CheckDefinition, CheckDetails);
 
 body! {

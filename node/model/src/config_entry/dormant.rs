@@ -44,14 +44,6 @@ pub fn dormant_fields(entry: &ConfigEntry) -> Vec<String> {
     set_aside(entry.kind, &mut serde_json::from_str(&entry.text).unwrap_or_default())
 }
 
-/// Names of the fields of a new entry that a server of release 0.5.0 would ignore, or close a port for.
-pub fn new_fields(entry: &ConfigEntry) -> Vec<String> {
-    if !entry.text.ends_with(MARK) {
-        return Vec::new();
-    }
-    set_aside(entry.kind, &mut serde_json::from_str(&entry.text).unwrap_or_default())
-}
-
 /// Reads a stored entry. Its dormant fields count as unknown ones.
 pub(super) fn read<T: DeserializeOwned>(entry: &ConfigEntry) -> serde_json::Result<T> {
     if !may_have_some(entry) {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_core::{
-    Change, Endpoint, Event, Feature, Index, InstanceHealth, InstanceKey, NodeName, Query, ServiceHealth,
-    ServiceName, State, Topic,
+    Change, Endpoint, Event, Index, InstanceHealth, InstanceKey, NodeName, Query, ServiceHealth, ServiceName,
+    State, Topic,
 };
 
 use super::{
@@ -188,15 +188,6 @@ impl Outdated {
 
 /// All instances of a service, and the index of that answer.
 fn whole(state: &State, service: &ServiceName) -> (Vec<Endpoint>, Index) {
-    let mut spellings = BTreeSet::from([service]);
-    if !state.has(Feature::NamesIgnoreCase) {
-        spellings.extend(state.catalog().of_service(service).map(|row| &row.service.name));
-    }
-    let (mut endpoints, mut index) = (Vec::new(), Index(0));
-    for spelling in spellings {
-        let answer = ServiceHealth(spelling.clone()).ask(state);
-        endpoints.extend(answer.value);
-        index = index.max(answer.index);
-    }
-    (endpoints, index)
+    let answer = ServiceHealth(service.clone()).ask(state);
+    (answer.value, answer.index)
 }

@@ -4,8 +4,8 @@
 pub mod ca;
 
 use spine_core::{
-    Command, ConfigEntry, ConfigKind, Feature, OneConfigEntry, PartialRegistration, PlanSidecar,
-    Registration, Rejection, UnstatedFields,
+    Command, ConfigEntry, ConfigKind, OneConfigEntry, PartialRegistration, PlanSidecar, Registration,
+    Rejection, UnstatedFields,
 };
 use spine_model::config_entry::{self, gateway::Gateway};
 pub use spine_model::config_entry::{permissions, settings};
@@ -28,21 +28,12 @@ impl From<config_entry::Error> for Error {
     }
 }
 
-/// Refuses an entry that would close a port or a route which the stored one serves, or that only some of the
-/// servers would follow.
+/// Refuses an entry that would close a port or a route which the stored one serves.
 pub async fn check_replacement(
     registry: &dyn Registry,
     cx: &Context,
     entry: &ConfigEntry,
 ) -> Result<(), Error> {
-    if let Some(field) = config_entry::new_fields(entry).first()
-        && registry.rules() < Feature::MeshSettingsApply.level()
-    {
-        let problem = format!(
-            "{field} needs release 0.6.0 on all servers; upgrade them, and run `spine upgrade finalize`"
-        );
-        return Err(Rejection::Invalid(problem.into()).into());
-    }
     let new = Some(entry).filter(|entry| entry.kind == ConfigKind::IngressGateway).and_then(Gateway::of);
     let Some(new) = new.filter(|new| !new.problems().is_empty()) else { return Ok(()) };
     // Whoever may write the entry may lack the right to read it.
@@ -66,7 +57,7 @@ pub async fn register_sidecar(
     register_sidecar_keeping(registry, cx, plan, None).await
 }
 
-/// The same for a sidecar whose `unstated` fields keep their stored values, once all servers can do that.
+/// The same for a sidecar whose `unstated` fields keep their stored values.
 pub async fn register_sidecar_keeping(
     registry: &dyn Registry,
     cx: &Context,
@@ -75,12 +66,11 @@ pub async fn register_sidecar_keeping(
 ) -> Result<Registration, Error> {
     let mut registration = registry.read(cx, plan, None).await?.value?;
     loop {
-        let level = registry.rules();
-        let command = match unstated.filter(|_| level >= Feature::PartialWrites.level()) {
+        let command = match unstated {
             Some(unstated) => Command::PartialRegistration(
                 PartialRegistration::new(registration.clone(), unstated.clone()).into(),
             ),
-            None => registration.clone().into_command(level),
+            None => registration.clone().into_command(registry.rules()),
         };
         let rejection = match registry.propose(cx, command).await?.result {
             Ok(_) => return Ok(registration),

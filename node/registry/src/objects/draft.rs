@@ -144,7 +144,7 @@ impl Draft {
                         });
                     }
                     Target::New(_) => TokenIds::chosen(store, token)?,
-                    Target::Imported(_) => TokenIds::imported(store, token)?,
+                    Target::Imported(_) => TokenIds::imported(token)?,
                 };
                 let change = ids.addition(tables, token::new_token(tables, token, rows.now)?)?;
                 (id, secret) = (ids.accessor, ids.secret);

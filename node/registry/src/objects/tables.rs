@@ -75,7 +75,7 @@ impl ObjectStore<'_> {
 
     /// Creates a copy of a token with new ids. An empty description stands for that of the original.
     pub async fn copy_token(&self, original: &str, description: &str) -> Result<Object, ObjectError> {
-        let ids = TokenIds::new(self, &self.new_id(), self.new_id());
+        let ids = TokenIds::new(&self.new_id(), self.new_id());
         let planned = |rows: &Rows| {
             let change =
                 ids.addition(&rows.tables, token::copy(&rows.tables, original, description, rows.now)?)?;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use spine_core::{
-    Feature, GovernanceChange, WallTime,
+    GovernanceChange, WallTime,
     access::{ANONYMOUS, GLOBAL_MANAGEMENT, Governance, Token},
 };
 use spine_model::{
@@ -16,7 +16,7 @@ use spine_model::{
 };
 
 use super::{ObjectError, ObjectStore, RESERVED_IDS, builtin, check_missing_id, imported_id, links, shown};
-use crate::{access::hash_secret, read::Read};
+use crate::access::hash_secret;
 
 /// Accessor id and secret of a new token.
 pub(super) struct TokenIds {
@@ -30,25 +30,24 @@ impl TokenIds {
     /// Those that a definition has chosen, or new ones.
     pub(super) fn chosen(store: &ObjectStore<'_>, given: &model::Token) -> Result<Self, ObjectError> {
         let accessor = chosen_or_new(store, &given.accessor_id, "AccessorID")?;
-        Ok(Self::new(store, &accessor, chosen_or_new(store, &given.secret_id, "SecretID")?))
+        Ok(Self::new(&accessor, chosen_or_new(store, &given.secret_id, "SecretID")?))
     }
 
     /// Those of a token from another cluster. Consul's configuration and its legacy API take any text as a
     /// secret.
-    pub(super) fn imported(store: &ObjectStore<'_>, given: &model::Token) -> Result<Self, ObjectError> {
+    pub(super) fn imported(given: &model::Token) -> Result<Self, ObjectError> {
         let secret = &given.secret_id;
         if ["", HIDDEN, NO_SECRET].contains(&secret.as_str()) || secret.starts_with(RESERVED_IDS) {
             return Err(ObjectError::Malformed("an imported token needs a SecretID of its own".into()));
         }
         imported_id(&given.accessor_id)?;
-        Ok(Self::new(store, &given.accessor_id, secret.clone()))
+        Ok(Self::new(&given.accessor_id, secret.clone()))
     }
 
     /// Ids that were checked. The accessor id may be in any case.
-    pub(super) fn new(store: &ObjectStore<'_>, spelled: &str, secret: String) -> Self {
+    pub(super) fn new(spelled: &str, secret: String) -> Self {
         let accessor = spelled.to_ascii_lowercase();
-        let is_kept = spelled != accessor && store.registry.rules() >= Feature::SpellingsKept.level();
-        Self { accessor, spelled_accessor: is_kept.then(|| spelled.into()), secret }
+        Self { spelled_accessor: (spelled != accessor).then(|| spelled.into()), accessor, secret }
     }
 
     /// Change that adds a token with these ids, unless they are in use.

@@ -78,19 +78,14 @@ impl ConfiguredGovernance {
         token.secret = secret;
         token.description = "Initial Management Token".into();
         token.created = now;
-        let command = update(GovernanceChange::Bootstrap(AccessBootstrap { token, reset }));
-        state.admits(&command).is_ok().then_some(command)
+        Some(update(GovernanceChange::Bootstrap(AccessBootstrap { token, reset })))
     }
 
     /// Command that registers the root authority, if the cluster never had an authority. A revoked one keeps
     /// its row, so this happens once.
     pub(super) fn first_authority(self, state: &State) -> Option<Command> {
-        let key = self.root?;
-        if !state.governance().authorities().is_empty() {
-            return None;
-        }
-        let command = update(GovernanceChange::SetAuthority(Authority::root(key)));
-        state.admits(&command).is_ok().then_some(command)
+        let key = self.root.filter(|_| state.governance().authorities().is_empty())?;
+        Some(update(GovernanceChange::SetAuthority(Authority::root(key))))
     }
 
     /// True if a leader with this configuration has yet to create the first token or the root authority.
@@ -132,8 +127,7 @@ pub(super) fn replaced_root(state: &State, request: Option<RootKeyRequest>) -> O
     let authority = governance.root_with_key(key);
     // A revoked authority may have had the key. A refused command would be proposed again and again.
     governance.clone().set_authority(state.index(), authority.clone()).ok()?;
-    let command = update(GovernanceChange::SetAuthority(authority));
-    state.admits(&command).is_ok().then_some(command)
+    Some(update(GovernanceChange::SetAuthority(authority)))
 }
 
 pub(super) fn update(change: GovernanceChange) -> Command {

@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use spine_core::{Index, Member, MemberStatus, RULES_KNOWN, State, Time};
+use spine_core::{Index, Member, MemberStatus, RULES_KNOWN, RULES_MIN, State, Time};
 use spine_registry::upgrade::UpgradeStatus;
 
 use super::View;
@@ -55,13 +55,16 @@ impl LevelRaiser {
         Self { hold, founded_with }
     }
 
+    /// Feature level for a state that [awaits its migration](State::awaits_migration). Nothing holds it back, because
+    /// no older release takes part (`startup/migration.rs`). Old data gets the lowest level that is served, so that
+    /// the previous release can still read it.
+    pub(super) fn first(self, state: &State) -> u32 {
+        if state.index() == Index(0) { self.founded_with.clamp(RULES_MIN, RULES_KNOWN) } else { RULES_MIN }
+    }
+
     /// Feature level to raise to now, if there is one.
     pub(super) fn due(self, view: View<'_>) -> Option<u32> {
         let in_force = view.state.rules();
-        if view.state.index() == Index(0) {
-            let first = self.founded_with.min(RULES_KNOWN);
-            return (first > in_force).then_some(first);
-        }
         let RulesHold::For(hold) = self.hold else {
             return None;
         };

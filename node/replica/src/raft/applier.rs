@@ -352,7 +352,7 @@ mod tests {
 
     fn committed(entries: &[Entry]) -> CommittedEntries {
         let logged = (1..).zip(entries).map(|(index, entry)| {
-            let payload = Payload(codec::encode_entry(entry, State::new().rules()).into());
+            let payload = Payload(codec::encode_entry(entry).into());
             let log_id = wire::log_id(Position { term: 1, leader: 1, index });
             (RaftEntry { log_id, payload: EntryPayload::Normal(payload) }, None)
         });

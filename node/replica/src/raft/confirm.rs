@@ -131,7 +131,7 @@ impl Confirmer {
 
     /// Asks those of `voters` that weren't asked in this round.
     fn ask(&mut self, round: &mut Round<'_>, voters: Vec<u64>) {
-        // Servers of release 0.4.0 take the request for a heartbeat.
+        // No majority responds, so no round can succeed.
         if round.contact.heartbeats_paused() {
             return;
         }

@@ -24,6 +24,7 @@ mod failover;
 mod gate;
 mod leadership;
 mod log_store;
+pub(crate) mod log_tail;
 mod membership;
 mod network;
 mod pace;

@@ -31,6 +31,7 @@ use spine_storage::log::{LogHooks, LogOptions, LogState, LogStore, Position, Wri
 pub use self::assessment::{ExpectedLoss, UnsafeRecovery, assess};
 use super::{
     checkpoint::{Checkpoints, Loaded},
+    log_tail::entries_after,
     roster::{Roster, RosterMember, Rosters},
     state_machine::{Applied, decode_supported},
     types::Peer,
@@ -52,9 +53,6 @@ use crate::{
 /// Number of indexes and revisions that a recovered or restored cluster skips. At 20,000 writes per second,
 /// they cover 14 hours of writes that the survivor, or the snapshot, may lack.
 pub const NUMBERS_SKIPPED: u64 = 1_000_000_000;
-
-/// Bytes of the log that are read and applied at a time.
-const APPLIED_BYTES: usize = 4 << 20;
 
 /// Surviving server, as described by its directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -231,24 +229,15 @@ fn members(roster: &Roster, reports: &PeerReports, own: u64) -> Vec<Member> {
 
 /// Applies every entry of the log. Returns the state, and the wall time of the newest entry that has one.
 fn replay(loaded: &Loaded, log: &dyn LogStore) -> Result<(State, Option<WallTime>), StartError> {
-    let Applied { position, state, .. } = &loaded.applied;
-    let mut state = state.clone();
-    let mut wall = None;
-    let mut next = position.map_or(0, |position| position.index + 1);
-    while let Some(end) = log.state().last.map(|last| last.index + 1).filter(|end| next < *end) {
-        let entries = log.read(next..end, APPLIED_BYTES)?;
-        let Some(read) = entries.last().map(|entry| entry.position.index) else {
-            break;
+    let (mut state, mut wall) = (loaded.applied.state.clone(), None);
+    for entry in entries_after(&loaded.applied, log) {
+        let entry = entry?;
+        let Some(payload) = wire::commands_in(&entry) else {
+            continue;
         };
-        next = read + 1;
-        for entry in entries {
-            let Some(payload) = wire::commands_in(&entry) else {
-                continue;
-            };
-            let entry = decode_supported(payload, entry.position.index).map_err(StartError::Entry)?;
-            wall = Some(entry.wall);
-            state.apply(&entry);
-        }
+        let entry = decode_supported(payload, entry.position.index).map_err(StartError::Entry)?;
+        wall = Some(entry.wall);
+        state.apply(&entry);
     }
     Ok((state, wall))
 }

@@ -6,9 +6,10 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use spine_storage::log::{LogState, LogStore, Position};
+use spine_storage::log::{LogStore, Position};
 
 use super::{
+    log_tail::entries_after,
     state_machine::Applied,
     types::{Peer, StoredMembership},
     wire::{self, Malformed},
@@ -39,9 +40,6 @@ pub struct Rosters {
     pub committed: Roster,
 }
 
-/// Bytes of the log that are read at a time.
-const LOOKED_THROUGH_BYTES: usize = 4 << 20;
-
 impl Rosters {
     /// Reads the members from a server's disk: the newest of `base`, which is committed, of the checkpoint,
     /// and of the log after it. Blocks on the disk.
@@ -57,24 +55,17 @@ impl Rosters {
             None => base,
         };
         let mut rosters = Self { newest: committed.clone(), committed };
-        let LogState { committed, last, .. } = log.state();
-        let mut next = checkpoint.position.map_or(0, |position| position.index + 1);
-        while let Some(end) = last.map(|last| last.index + 1).filter(|end| next < *end) {
-            let entries = log.read(next..end, LOOKED_THROUGH_BYTES)?;
-            let Some(read) = entries.last().map(|entry| entry.position.index) else {
-                break;
+        let committed = log.state().committed;
+        for entry in entries_after(checkpoint, log) {
+            let entry = entry?;
+            let stored = wire::membership_in(&entry).map_err(malformed)?;
+            let Some(roster) = stored.and_then(|stored| Roster::of(cluster, &stored)) else {
+                continue;
             };
-            next = read + 1;
-            for entry in entries {
-                let stored = wire::membership_in(&entry).map_err(malformed)?;
-                let Some(roster) = stored.and_then(|stored| Roster::of(cluster, &stored)) else {
-                    continue;
-                };
-                if committed.is_some_and(|committed| entry.position.index <= committed.index) {
-                    rosters.committed = rosters.committed.or_newer(roster.clone());
-                }
-                rosters.newest = rosters.newest.or_newer(roster);
+            if committed.is_some_and(|committed| entry.position.index <= committed.index) {
+                rosters.committed = rosters.committed.or_newer(roster.clone());
             }
+            rosters.newest = rosters.newest.or_newer(roster);
         }
         Ok(rosters)
     }

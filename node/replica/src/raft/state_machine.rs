@@ -51,6 +51,11 @@ impl Applied {
         self.position.is_some_and(|position| position.index >= index)
     }
 
+    /// Returns true if clients may read this state with the read index `index`.
+    pub(crate) fn serves(&self, index: u64) -> bool {
+        self.reaches(index) && !self.state.awaits_migration()
+    }
+
     /// Returns true if the entry at `position` is applied, or one of a later term at its index.
     pub(crate) fn includes(&self, position: Position) -> bool {
         self.position >= Some(wire::log_id(position))

@@ -233,9 +233,8 @@ impl Admission {
     ) -> Result<(Authorization, Work), Rejection> {
         check_size(client.envelope.content_bytes, self.request_bytes_max)?;
         let write = content.write();
-        match write {
-            Write::Command(command) => state.check_proposal(command)?,
-            Write::Renewal(renewal) => state.admits_renewal(renewal)?,
+        if let Write::Command(command) = write {
+            state.check_proposal(command)?;
         }
         let authorization =
             self.authorizer.authorize(&client.envelope.requester, write, content.id(), state)?;
@@ -356,7 +355,7 @@ pub(super) fn growth_pause(command: &Command, state: &State) -> Duration {
 
 /// True for a command that a full state refuses.
 fn grows(command: &Command, state: &State) -> bool {
-    command.grows(state.rules()) && !state.is_exempt_from_quota(command)
+    command.grows() && !state.is_exempt_from_quota(command)
 }
 
 #[cfg(test)]

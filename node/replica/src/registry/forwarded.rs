@@ -9,11 +9,8 @@ use spine_proto::internal::v1::{self as proto, answer::Result as Answered};
 use spine_registry::Error;
 use tokio::time::Instant;
 
-use super::{NodeRegistry, PendingAnswer, admission::Authorized, ask::Envelope};
+use super::{NodeRegistry, PendingAnswer, ask::Envelope};
 use crate::{limits, raft::ReadError, trace::TracedWrite};
-
-/// Feature level from which all servers know [`Rejection::MemoryFull`].
-const MEMORY_FULL_LEVEL: u32 = 9;
 
 impl NodeRegistry {
     /// Submits all requests in their order, and answers each.
@@ -101,12 +98,6 @@ impl NodeRegistry {
 
     fn refusal(&self, error: Error) -> Answered {
         match error {
-            // A follower of release 0.5.0 can't read the newer rejection.
-            Error::Refused(Rejection::MemoryFull { used, limit })
-                if self.hub.newest().rules() < MEMORY_FULL_LEVEL =>
-            {
-                Answered::Refused(codec::encode_row(&Rejection::QuotaExceeded { used, limit }).into())
-            }
             Error::Refused(rejection) => Answered::Refused(codec::encode_row(&rejection).into()),
             Error::NoLeader | Error::ShuttingDown => {
                 Answered::NotLeader(proto::NotLeader { leader_id: self.leader_id() })
@@ -125,16 +116,13 @@ impl NodeRegistry {
 }
 
 /// Decodes a forwarded request.
-fn decode<T: DeserializeOwned + Authorized>(forwarded: proto::Forwarded) -> Result<(T, Envelope), Error> {
+fn decode<T: DeserializeOwned>(forwarded: proto::Forwarded) -> Result<(T, Envelope), Error> {
     let proto::Forwarded { content, remaining_ms, requester } = forwarded;
     let request: T = codec::decode_row(&content)
         .map_err(|error| Rejection::Invalid(format!("a forwarded request is {error}").into()))?;
     let remaining = Duration::from_millis(remaining_ms).min(limits::FORWARDED_WAIT_MAX);
     let envelope = Envelope {
-        requester: match requester {
-            Some(requester) => requester.try_into()?,
-            None => (&request.authorization().author).into(),
-        },
+        requester: requester.unwrap_or_default().try_into()?,
         content_bytes: content.len() as u64,
         work: Work(0),
         deadline: Instant::now() + remaining,

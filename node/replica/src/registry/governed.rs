@@ -76,7 +76,6 @@ impl NodeRegistry {
             state = self.view(&cx).await?;
         }
         state.check_clients_session(session)?;
-        // Before feature level 8, the leader may not know the owner.
         let author = self.access.author(&state, Sender::from(cx));
         Ok(state.check_session_owner(session, &author)?)
     }

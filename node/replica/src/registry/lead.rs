@@ -172,10 +172,6 @@ impl LeaderWriter {
         numbering: &mut RequestNumbering,
     ) -> StopReason {
         self.refresh_memory();
-        if self.hub.newest().index() == Index(0) {
-            // A new cluster gets its feature level before anything else.
-            self.do_duties(&mut batcher).await;
-        }
         let mut turns = self.consensus.every(TURN_EVERY);
         let mut idle_turns = self.consensus.every(IDLE_TURN_EVERY);
         loop {
@@ -184,12 +180,18 @@ impl LeaderWriter {
                 return StopReason::LeaderChanged;
             }
             batcher.queue.take_returned();
-            self.send_renewals(&mut batcher).await;
-            self.send_commands(&mut batcher, numbering).await;
+            // A new cluster, or one with old data, gets its feature level before anything else.
+            let serves = !self.hub.newest().awaits_migration();
+            if serves {
+                self.send_renewals(&mut batcher).await;
+                self.send_commands(&mut batcher, numbering).await;
+            }
             let before_duties = self.clock.monotonic();
             self.do_duties(&mut batcher).await;
-            self.send_extensions(&batcher).await;
-            self.send_host_extensions(&batcher).await;
+            if serves {
+                self.send_extensions(&batcher).await;
+                self.send_host_extensions(&batcher).await;
+            }
             if batcher.queue.is_done() && self.in_flight == 0 {
                 return StopReason::Drained;
             }
@@ -200,7 +202,7 @@ impl LeaderWriter {
                 biased;
                 Some(landed) = self.landed_entries.recv() => self.entry_landed(landed, &mut batcher),
                 changed = leader_watch.changed() => if changed.is_err() { return StopReason::Ended },
-                () = batcher.wait(has_room) => {}
+                () = batcher.wait(has_room), if serves => {}
                 () = sleep(sweep_in.unwrap_or_default()), if sweep_in.is_some() => {}
                 _ = turns.tick(), if !is_idle => {}
                 _ = idle_turns.tick(), if is_idle => {}
@@ -476,7 +478,7 @@ impl LeaderWriter {
         let now = self.update_time();
         let wall = self.condition.agreed_wall(self.clock.wall());
         let entry = Entry { time: self.time.stamp(), wall, requests };
-        let bytes = Bytes::from(codec::encode_entry(&entry, self.hub.newest().rules()));
+        let bytes = Bytes::from(codec::encode_entry(&entry));
         let requests = entry.requests;
         let mut in_flight = InFlightEntry {
             // Stays true if Raft has ended, because no answer comes then. It causes a pause, without which

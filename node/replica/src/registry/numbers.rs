@@ -107,7 +107,7 @@ pub(super) fn command_fate(mut pending: PendingCommand, applied: Applied) -> Com
 }
 
 /// Fault of this node's session that the answer to a request shows. All but the first mean that somebody else
-/// has used the session, which a client can do through a server of release 0.4.0.
+/// has used the session.
 fn session_fault(session: SessionId, received_at: Index, applied: &Applied) -> Option<&'static str> {
     match &applied.result {
         Err(Rejection::UnknownSession(id)) if *id == session => Some("has ended"),

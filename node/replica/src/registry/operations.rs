@@ -15,8 +15,7 @@ use super::NodeRegistry;
 const TRANSFER_RECORD_TIME: Duration = Duration::from_secs(1);
 
 impl NodeRegistry {
-    /// Records who has asked for an operation, if changes are recorded and the feature level in force allow
-    /// it.
+    /// Records who has asked for an operation, if changes are recorded.
     pub(super) async fn record_operation(&self, cx: &Context, command: &AdminCommand) -> Result<(), Error> {
         let Some(operation) = self.operation(cx, command) else {
             return Ok(());
@@ -24,7 +23,7 @@ impl NodeRegistry {
         let is_transfer = matches!(operation, Operation::Transfer(_));
         let record = Command::Operation(operation);
         let state = self.hub.newest();
-        if state.governance().settings().content.mode == Mode::Open || state.admits(&record).is_err() {
+        if state.governance().settings().content.mode == Mode::Open {
             return Ok(());
         }
         let mut cx = Context { request: None, ..cx.clone() };

@@ -72,7 +72,7 @@ impl Readiness {
             match self.barrier.read_index().await {
                 Some(Err(ReadError::Ended)) => return None,
                 Some(Ok(index)) => {
-                    self.applied.wait_for(|applied| applied.reaches(index)).await.ok()?;
+                    self.applied.wait_for(|applied| applied.serves(index)).await.ok()?;
                     return Some(());
                 }
                 Some(Err(ReadError::NotLeader | ReadError::NoQuorum)) | None => {

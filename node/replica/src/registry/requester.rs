@@ -45,13 +45,6 @@ impl From<&Context> for Requester {
     }
 }
 
-/// Client of a request that a release up to 0.3 has forwarded. Such a release tells nothing but the author.
-impl From<&RequestAuthor> for Requester {
-    fn from(author: &RequestAuthor) -> Self {
-        Self { credential: None, address: author.peer.clone(), dialect: author.dialect, trace: None }
-    }
-}
-
 impl From<&Requester> for proto::Requester {
     fn from(requester: &Requester) -> Self {
         let dialect = match requester.dialect {

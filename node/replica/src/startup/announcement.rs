@@ -4,28 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use spine_core::{Addresses, Command, Dialect, Member, MemberAddresses, MemberName};
 use spine_registry::{Context, Registry};
-use tokio::sync::watch;
 
-use crate::{raft::Applied, registry::NodeRegistry};
+use crate::registry::NodeRegistry;
 
 /// Pause after an announcement that wasn't applied.
 const ANNOUNCE_AGAIN: Duration = Duration::from_millis(200);
 
 /// Announces a node and its addresses in the replicated state. The node catches up first, because checks are
 /// assigned to it from then on.
-pub(crate) async fn announce(
-    registry: Arc<NodeRegistry>,
-    member: Member,
-    addresses: Addresses,
-    mut applied: watch::Receiver<Applied>,
-) {
+pub(crate) async fn announce(registry: Arc<NodeRegistry>, member: Member, addresses: Addresses) {
     let own = MemberName { name: member.name.clone(), id: member.id };
     propose_until_answered(&registry, Command::MemberUp(member)).await;
-    let name = own.name.clone();
-    let command = Command::MemberAddresses(MemberAddresses { member: own, addresses: addresses.clone() });
-    // The feature level that admits this command may come into force long after this start.
-    let admitted = applied.wait_for(|applied| applied.state.admits(&command).is_ok()).await;
-    if admitted.is_ok_and(|applied| applied.state.addresses_of(&name) != addresses) {
+    if registry.hub().newest().addresses_of(&own.name) != addresses {
+        let command = Command::MemberAddresses(MemberAddresses { member: own, addresses });
         propose_until_answered(&registry, command).await;
     }
 }

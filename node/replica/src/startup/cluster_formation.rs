@@ -8,9 +8,9 @@
 //! starts before its identity is durable; a server that restarts casts no vote and begins no campaign before another
 //! one has confirmed its disk.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -22,9 +22,10 @@ use super::{
     },
     data_directory::{EmptyDirectory, OpenedNode},
     founders::Founders,
-    hello::{ClusterMembership, HelloService},
+    hello::{ClusterMembership, HelloService, NoIntroduction},
     identity::ClusterId,
     lineage::Lineage,
+    migration::{self, RunningPeer},
     old_disk::DurabilityReport,
     refusal::StartRefusal,
     reporter::DurabilityReporter,
@@ -46,6 +47,9 @@ const LOG_MISSING_EVERY: Duration = Duration::from_secs(5);
 /// Time for which a server keeps asking to join while its name is in use. It may replace a server of the same
 /// name before the cluster has noticed that the old one is gone.
 const NAME_FREE_WITHIN: Duration = Duration::from_secs(5);
+/// Time for which a server keeps asking to join a cluster whose feature level seems too low. A server that has just
+/// started reports the level of its checkpoint, until it has replayed its log.
+const REPLAY_WITHIN: Duration = Duration::from_secs(5);
 
 /// Contacts of one server with other servers at its start.
 #[derive(Debug)]
@@ -136,11 +140,24 @@ impl ClusterFormation {
     async fn request_admission(&self, seeds: &[String]) -> Result<Roster, StartError> {
         let node = self.hello.node();
         let until = Instant::now() + NAME_FREE_WITHIN;
+        let mut outdated_since = None;
         loop {
             let mut missing = Vec::new();
             for seed in seeds {
+                let answer = match RunningPeer::ask(&self.links, seed).await.map(|peer| peer.check_release())
+                {
+                    Ok(Ok(())) => link::join(&self.links, seed, self.hello.own(), node).await,
+                    Ok(Err(refusal))
+                        if outdated_since.get_or_insert_with(Instant::now).elapsed() > REPLAY_WITHIN =>
+                    {
+                        return Err(refusal.into());
+                    }
+                    Ok(Err(_)) => Err("its feature level is too low".to_owned()),
+                    Err(NoIntroduction::Refused(why)) => Ok(Joined::Refused(why)),
+                    Err(why) => Err(why.to_string()),
+                };
                 let refused = |why| StartRefusal::NotTakenIn { at: seed.clone(), why };
-                let why = match link::join(&self.links, seed, self.hello.own(), node).await {
+                let why = match answer {
                     Ok(Joined::Member(roster)) if roster.member(node).is_some() => return Ok(roster),
                     Ok(Joined::Member(_)) => "it answered for another server".to_owned(),
                     Ok(Joined::Refused(why)) => return Err(refused(why).into()),
@@ -207,7 +224,7 @@ impl ClusterFormation {
     /// Another server remembers more than this disk holds, this server was removed, or a seed belongs to
     /// another cluster.
     pub async fn confirm_disk(
-        self,
+        &self,
         report: DurabilityReport,
         boots: BootHistory,
         seeds: &[String],
@@ -230,6 +247,30 @@ impl ClusterFormation {
         }
         self.wait_status.clear();
         Ok(reporter)
+    }
+
+    /// Waits until old data may be [migrated](super::migration).
+    ///
+    /// # Errors
+    /// Another member runs an older release.
+    pub(super) async fn await_migration(&self, seeds: &[String]) -> Result<(), StartError> {
+        let node = self.hello.node();
+        while let Some(roster) = self.hello.roster() {
+            let addresses = roster.others(node).flat_map(|(id, member)| self.hello.addresses(id, member));
+            let addresses: BTreeSet<String> = addresses.chain(seeds.iter().cloned()).collect();
+            let peers =
+                join_all(addresses.iter().map(|address| RunningPeer::ask(&self.links, address))).await;
+            if migration::may_start(node, &roster, &Vec::from_iter(peers.into_iter().flatten()))? {
+                break;
+            }
+            self.wait_status.set_lacks_quorum();
+            self.wait_for(
+                "waiting until a majority of the voters runs this release, to migrate the data".to_owned(),
+            );
+            sleep(ASK_AGAIN).await;
+        }
+        self.wait_status.clear();
+        Ok(())
     }
 
     /// Records which servers this one waits for, and logs that now and then.

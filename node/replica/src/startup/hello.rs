@@ -17,7 +17,7 @@ use spine_proto::internal::v1::{
     hello_client::HelloClient,
     hello_server::{Hello, HelloServer},
 };
-use tonic::{Request, Response, Status, async_trait};
+use tonic::{Code, Request, Response, Status, async_trait};
 
 use super::{
     boot_history::Boot,
@@ -361,11 +361,19 @@ fn read_answer(message: proto::HelloResponse) -> Result<HelloAnswer, Malformed> 
 /// # Errors
 /// The reason why there is no introduction.
 pub async fn ask_introduction(links: &Links, address: &str) -> Result<Introduction, NoIntroduction> {
-    let own = Release::own();
+    ask_introduction_knowing(Release::own().rules, links, address).await
+}
+
+/// The same, as a server that knows the feature levels up to `rules`.
+pub(super) async fn ask_introduction_knowing(
+    rules: u32,
+    links: &Links,
+    address: &str,
+) -> Result<Introduction, NoIntroduction> {
     let request = proto::HelloRequest {
         me: Some(proto::Introduction {
-            rules: own.rules,
-            version: own.version,
+            rules,
+            version: Release::own().version,
             ..proto::Introduction::default()
         }),
         durable: Some(proto::Durable { boot: Some(proto::Boot::default()), ..proto::Durable::default() }),
@@ -381,6 +389,9 @@ pub enum NoIntroduction {
     /// A server is there, and answers only over TLS.
     #[error("{0}")]
     TlsRequired(String),
+    /// A server is there, and has a higher feature level than the caller knows.
+    #[error("{0}")]
+    Refused(String),
     /// There is no answer, or an invalid one.
     #[error("{0}")]
     NoAnswer(String),
@@ -399,6 +410,9 @@ async fn hello(
     answer.map_err(|error| match error {
         NoAnswer::Failed(status) if requires_tls(&status) => {
             NoIntroduction::TlsRequired(status.message().to_owned())
+        }
+        NoAnswer::Failed(status) if status.code() == Code::FailedPrecondition => {
+            NoIntroduction::Refused(status.message().to_owned())
         }
         NoAnswer::Failed(status) => NoIntroduction::NoAnswer(short_reason(&status)),
         timeout @ NoAnswer::Timeout(_) => NoIntroduction::NoAnswer(timeout.to_string()),

@@ -8,6 +8,7 @@
 //!                      └─ or join the cluster of a given server      cluster_formation
 //!     known directory ─── read the members from its disk             sequence
 //!  4  another voter confirms that the disk is no old copy            old_disk, reporter
+//!     old data waits until a majority runs this release              migration
 //!  5  a restored state gets its place in the log                     restored_state
 //!  ── Raft starts: Node::start ──────────────────────────────────────────────────────────────────
 //!  6  the node announces itself in the replicated state,             announcement
@@ -53,6 +54,7 @@ pub mod hello;
 pub mod identity;
 pub mod introduction;
 pub mod lineage;
+mod migration;
 pub mod old_disk;
 pub mod peer_reports;
 mod refusal;

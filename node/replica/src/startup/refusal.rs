@@ -1,5 +1,7 @@
 //! Reasons why a server must not create a cluster, or take part in one. The texts say what to do.
 
+use spine_core::RULES_MIN;
+
 use super::{founders::Founders, identity::ClusterId};
 
 /// Reason why a server can't create a cluster or take part in one.
@@ -138,6 +140,16 @@ pub enum StartRefusal {
         other: String,
         /// Address of that server.
         at: String,
+    },
+    /// The cluster is below the lowest feature level that this release serves, and an older release runs in it.
+    #[error(
+        "{other} runs an older release, and this release can't run beside it before the cluster has rules {RULES_MIN}; \
+         either start this server with its former release, upgrade all servers to 0.7.0 and run `spine upgrade finalize`, \
+         or stop all servers and then start them with this release"
+    )]
+    BesideOlderRelease {
+        /// Server with the older release.
+        other: String,
     },
     /// The directory belongs to a server with another name.
     #[error("this directory belongs to the server {founded:?}, but this server is {own:?} (--name)")]

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use spine_core::RULES_MIN;
 use spine_storage::log::{LogHooks, LogStore};
 use tokio::{
     runtime::Handle,
@@ -29,7 +30,7 @@ use crate::{
     node::{NodeSettings, PeerPort},
     peer::{Links, PeerTls, Port, Services, tls::RequiredRecord},
     raft::{
-        Gate, Leader, OpenGate,
+        Gate, Leader, OpenGate, log_tail,
         roster::{Roster, Rosters},
     },
     tasks::{NodeFailure, Task},
@@ -262,9 +263,12 @@ impl StartSequence<'_> {
         services.hello.begin(hello.service());
         let rng = &*self.world.rng;
         let home = self.world.raft_home;
+        // The server that admits a new one has been asked for its release.
+        let is_admitted_now =
+            matches!(&content, DirectoryContent::Empty(directory) if joins_cluster(directory, seeds));
         let opened = match content {
             DirectoryContent::Node(opened) => *opened,
-            DirectoryContent::Empty(directory) if joins_cluster(&directory, seeds) => {
+            DirectoryContent::Empty(directory) if is_admitted_now => {
                 formation.join(directory, seeds, home).await?
             }
             DirectoryContent::Empty(directory) => {
@@ -274,7 +278,22 @@ impl StartSequence<'_> {
         let report = DurabilityReport::of(opened.boots.current(), &opened.log.durable());
         let report = report.map_err(|error| StartError::Raft(error.to_string()))?;
         let reporter = formation.confirm_disk(report, opened.boots.clone(), seeds).await?;
+        if !is_admitted_now && self.awaits_migration(&opened).await? {
+            formation.await_migration(seeds).await?;
+        }
         Ok((opened, reporter))
+    }
+
+    /// True if the cluster may be below the lowest feature level that this release serves.
+    async fn awaits_migration(&self, opened: &OpenedNode) -> Result<bool, StartError> {
+        // Its first entry has that level, even if it isn't written yet.
+        if opened.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.rules >= RULES_MIN) {
+            return Ok(false);
+        }
+        let (checkpoint, log) = (opened.loaded.applied.clone(), opened.log.clone());
+        let read =
+            self.world.raft_home.blocking(move || log_tail::awaits_migration(&checkpoint, &*log)).await;
+        Ok(read.map_err(StartError::io("reading the feature level in the log"))??)
     }
 
     /// Prepares a member to introduce itself. It must still have the name that it has in its cluster.

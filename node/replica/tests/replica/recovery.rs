@@ -102,10 +102,7 @@ fn entry(index: u64) -> LogEntry {
         wall: WallTime(1_000 * index),
         requests: vec![Request::internal(Command::Put(put))],
     };
-    LogEntry {
-        position: Position { term: 3, leader: 0, index },
-        payload: codec::encode_entry(&entry, 1).into(),
-    }
+    LogEntry { position: Position { term: 3, leader: 0, index }, payload: codec::encode_entry(&entry).into() }
 }
 
 /// Data of a stopped server, one of three voters. Its vote is for term 3.
@@ -188,7 +185,7 @@ fn a_log_that_a_newer_release_wrote_is_left_to_that() {
         wall: WallTime(0),
         requests: vec![Request::internal(Command::RulesRaise(RULES_KNOWN + 1))],
     };
-    let raise = LogEntry { payload: codec::encode_entry(&raise, 1).into(), ..entry(ENTRIES + 1) };
+    let raise = LogEntry { payload: codec::encode_entry(&raise).into(), ..entry(ENTRIES + 1) };
     submit(&*opened.log, Write::Append(vec![raise, entry(ENTRIES + 2)]));
     opened.log.close().unwrap();
     drop(opened);

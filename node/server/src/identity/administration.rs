@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use spine_core::{
-    Command, Feature, GovernanceTables, Rejection, State, WallTime,
+    Command, GovernanceTables, State, WallTime,
     access::{Access, BUILTIN_POLICIES, Need, Resource, SecretHash},
     identity::{
         ClusterCaStatus, Identity, IdentityChange, IdentityRejection, IdentityRole, Invitation, KeysChange,
@@ -203,7 +203,7 @@ impl v1::identities_server::Identities for Administration {
                 generation: rotation.ca.generation,
                 lacking_seal_key: texts(&lacking_seal_key(registry, rotation)),
             }),
-            rotated_index: state.has(Feature::KeysRotate).then(|| identities.rotated().0),
+            rotated_index: Some(identities.rotated().0),
         }))
     }
 
@@ -234,10 +234,6 @@ impl v1::identities_server::Identities for Administration {
         let keeper = self.keeper.as_ref().ok_or_else(unsupported)?;
         self.require_in_every_mode(&cx, "a rotation", &[Resource::Governance, Resource::Operator]).await?;
         let state = registry.hub().newest();
-        if !state.has(Feature::KeysRotate) {
-            let (needed, current) = (Feature::KeysRotate.level(), state.rules());
-            return Err(Error::Refused(Rejection::RulesTooLow { needed, current, older: Vec::new() }).into());
-        }
         if state.identities().rotation().is_some() {
             return Err(Error::Refused(IdentityRejection::KeysRotating.into()).into());
         }

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spine_core::{
-    Command, Dialect, Feature, State, WallTime,
+    Command, Dialect, State, WallTime,
     access::SecretHash,
     identity::{ClusterCa, IdentityChange, IdentityRole, Invitation, Newcomer},
 };
@@ -135,15 +135,12 @@ impl Keeper {
         self.renew(&mut current)
     }
 
-    /// Waits until the cluster has recorded this server, so that its token works once it is ready. A cluster
-    /// that an earlier release has founded may lack the feature for long, and isn't waited for.
-    pub(crate) async fn record(&self, node: RunningNode, is_new: bool, status: &WaitStatus) {
+    /// Waits until the cluster has recorded this server, so that its token works once it is ready.
+    pub(crate) async fn record(&self, node: RunningNode, status: &WaitStatus) {
         let (registry, mut refusals) = (&*node.registry, 0);
         loop {
-            let has_feature = registry.hub().newest().has(Feature::Identities);
             match self.propose_changes(registry).await {
-                Ok(()) if has_feature || !is_new => break,
-                Ok(()) => {}
+                Ok(()) => break,
                 Err(error) if error.is_lasting() && refusals == REFUSALS_MAX => break,
                 Err(error) => {
                     refusals += usize::from(error.is_lasting());
@@ -249,9 +246,6 @@ impl Keeper {
         registry: &dyn Registry,
         state: &State,
     ) -> Result<Option<IdentityChange>, Obstacle> {
-        if !state.has(Feature::Identities) {
-            return Ok(None);
-        }
         // The removal of an earlier member of this name would revoke a record that is made too early.
         let node = registry.status().node_id;
         state.members().find(|member| member.id == node).ok_or(Obstacle::NoMember)?;

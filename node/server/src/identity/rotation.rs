@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use spine_core::{
-    Dialect, Feature, State,
+    Dialect, State,
     access::SecretHash,
     identity::{
         IdentityChange, IdentityRole, KeysChange, MemberKey, NewKeys, Recovery, Rotation, ServerKeys,
@@ -67,8 +67,7 @@ impl Keeper {
 
     /// Change that tells the cluster how this server gets its keys, or the recovery key of its founding secret.
     pub(super) fn own_keys_change(&self, registry: &dyn Registry, state: &State) -> Option<KeysChange> {
-        let row = state.identities().get(IdentityRole::Server, &self.record.name);
-        let row = row.filter(|_| state.has(Feature::KeysRotate))?;
+        let row = state.identities().get(IdentityRole::Server, &self.record.name)?;
         let keys = ServerKeys {
             wrapping_key: self.wrapping_key.public().into(),
             has_given_seal_key: self.has_given_seal_key(),

@@ -1,6 +1,5 @@
 //! Diagnosis of this server, for `spine doctor` and `spine debug`.
 
-mod sessions;
 mod upkeep;
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
@@ -114,10 +113,6 @@ impl Host {
 
 #[tonic::async_trait]
 impl spine_native::Host for Host {
-    fn defined_service(&self, id: &spine_core::InstanceId) -> Option<spine_core::ServiceName> {
-        self.definition_files.defined_service(id)
-    }
-
     fn dns_access(&self) -> Option<spine_registry::feed::DnsAccess> {
         self.dns.access()
     }
@@ -151,7 +146,6 @@ impl spine_native::Host for Host {
         let marks = self.marks.after(Index(0)).into_iter();
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
         let host_problems = HostProblems.ask(&state).value;
-        let (short_sessions, short_sessions_total) = sessions::short(&state);
         let limit = self.registry.hub().memory().limit();
         let missing_address = self.identity.as_ref().and_then(ServerIdentity::missing_address);
         v1::DiagnoseResponse {
@@ -170,8 +164,8 @@ impl spine_native::Host for Host {
             longest_pause_ms: millis(self.metrics.longest_pause()),
             // They depend on the rights of the caller, so the API adds them.
             findings: Vec::new(),
-            short_sessions,
-            short_sessions_total,
+            short_sessions: Vec::new(),
+            short_sessions_total: 0,
             name: status.name.to_string(),
             id: status.node_id,
             cluster_id: status.cluster_id.to_string(),

@@ -123,7 +123,7 @@ impl RunningIdentity {
     pub(super) async fn record(&self, node: &Node, status: &WaitStatus) {
         if let Some(keeper) = &self.keeper {
             let node = RunningNode { registry: node.registry(), condition: node.condition() };
-            keeper.record(node, self.is_new, status).await;
+            keeper.record(node, status).await;
         }
         self.enrollment.set_ready(node.registry());
     }

@@ -86,7 +86,7 @@ pub(super) fn cluster_ca(facts: &ClusterFacts) -> Vec<Finding> {
         former.map(|servers| {
             (format!("former servers know keys in use: {servers}"), "replace them: spine rotate")
         }),
-        (ca.recovery_key.is_empty() && ca.rotated_index.is_some()).then(|| {
+        ca.recovery_key.is_empty().then(|| {
             let remedy = "spine rotate --new-recovery-file NEW --recovery-file spine-recovery.txt";
             (
                 "the cluster has no recovery key, so its recovery file opens no backup after a rotation"

@@ -1,10 +1,10 @@
-//! Checks of what an upgrade has left to do: releases, the feature level, and definition files.
+//! Checks of what an upgrade has left to do: releases and the feature level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_core::RULES_KNOWN;
 
-use super::{ClusterFacts, Diagnosis, Finding, some_of};
+use super::{ClusterFacts, Diagnosis, Finding};
 use crate::{doctor::ServerFacts, upgrade};
 
 /// Checks that all servers run the same release, and know the feature level in force.
@@ -72,24 +72,5 @@ pub(super) fn corrections(facts: &ClusterFacts) -> Vec<Finding> {
         } else {
             "upgrade all servers, then run `spine upgrade finalize`"
         },
-    )]
-}
-
-/// Names the sessions of Consul's API that last only their TTL. There is no finding without such a session.
-pub(super) fn short_sessions(facts: &ClusterFacts) -> Vec<Finding> {
-    // A server of release 0.5.0 reports none.
-    let answers = facts.reached().map(|(_, reached)| &reached.answer);
-    let most = answers.max_by_key(|answer| answer.short_sessions_total);
-    let Some(answer) = most.filter(|answer| answer.short_sessions_total > 0) else {
-        return Vec::new();
-    };
-    vec![Finding::warn(
-        "sessions",
-        "",
-        format!(
-            "these last half as long as in Consul, so a program such as Patroni may have two leaders: {}",
-            some_of(&answer.short_sessions, answer.short_sessions_total)
-        ),
-        "upgrade all servers, then run `spine upgrade finalize`",
     )]
 }

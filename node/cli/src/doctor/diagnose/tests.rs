@@ -658,18 +658,6 @@ fn an_overload_is_shown_for_ten_minutes() {
 }
 
 #[test]
-fn short_sessions_are_named_if_one_server_reports_them() {
-    let mut facts = three();
-    assert!(feature_level::short_sessions(&facts).is_empty());
-    let answer = &mut facts.servers[1].answer.as_mut().unwrap().answer;
-    answer.short_sessions = vec!["patroni".to_owned()];
-    answer.short_sessions_total = 3;
-    let findings = diagnose(&facts);
-    let finding = findings.iter().find(|finding| finding.check == "sessions").unwrap();
-    assert!(finding.result == Warn && finding.measured.ends_with("patroni and 2 more"), "{finding:?}");
-}
-
-#[test]
 fn a_dry_run_fails_unless_it_is_known_to_expose_no_secret() {
     let unknown = Err(Obstacle::from(spine_client::Error::NoLeader));
     for (exposed_secrets, expected) in [(Ok(0), Warn), (Ok(2), Fail), (unknown, Fail)] {

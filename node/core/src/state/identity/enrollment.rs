@@ -6,10 +6,10 @@ use super::Draft;
 use crate::{
     access::{GLOBAL_MANAGEMENT, NodeIdentity, PolicyLinks, SecretHash, Token},
     command::GovernanceRowId,
-    feature::Feature,
     identity::{Identity, IdentityRejection, IdentityRole, Invitation, Newcomer, Predecessor},
     limits,
     outcome::Rejection,
+    replay,
 };
 
 impl<'a> Draft<'a> {
@@ -221,7 +221,7 @@ impl<'a> Draft<'a> {
 
     /// Predecessors of the operator that follows this identity.
     fn line_of(&self, earlier: &Identity) -> Vec<Predecessor> {
-        if earlier.role != IdentityRole::Operator || !self.state.has(Feature::CreatorsRecorded) {
+        if earlier.role != IdentityRole::Operator || !self.state.had(replay::CREATORS_RECORDED) {
             return Vec::new();
         }
         let mut line = earlier.predecessors.clone();

@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     command::Status,
-    feature::Feature,
     health::Check,
     id::{InstanceId, InstanceKey, NodeName},
+    replay,
     state::State,
     writer::Writer,
 };
@@ -73,7 +73,7 @@ impl State {
     /// True if the needs of an alias check have included the right to read another check. They haven't for an
     /// instance that was registered later, nor for the alias's own node.
     fn may_copy_texts(&self, alias: &Check, check: &Check) -> bool {
-        if !self.has(Feature::AliasesCopyReadableTexts) {
+        if !self.had(replay::ALIASES_COPY_READABLE_TEXTS) {
             return true;
         }
         match check.instance_key() {

@@ -5,12 +5,12 @@
 use crate::{
     catalog::Node,
     command::{CheckDefinition, Command, Registration, Status},
-    feature::Feature,
     health::Check,
     id::NodeName,
     identity::IdentityRole,
     outcome::Rejection,
     query::HOST_LEASE_NOTES,
+    replay,
     state::State,
 };
 
@@ -39,7 +39,9 @@ impl State {
         };
         // An agent of release 0.4.0 exits if it is refused at its start, so it couldn't wait for the lease.
         let can_wait = registration.host_lease().is_some_and(|lease| &*lease.notes == HOST_LEASE_NOTES);
-        if self.has(Feature::HostsKeepTheirNodes) && can_wait && update.address != present.definition.address
+        if self.had(replay::HOSTS_KEEP_THEIR_NODES)
+            && can_wait
+            && update.address != present.definition.address
         {
             return Err(refuse_clone(present));
         }
@@ -48,7 +50,7 @@ impl State {
 
     /// True if a restore brings the lease of a host whose agent has registered since the restore was planned.
     pub(super) fn would_replace_living_lease(&self, registration: &Registration) -> bool {
-        self.has(Feature::HostsKeepTheirNodes)
+        self.had(replay::HOSTS_KEEP_THEIR_NODES)
             && registration.host_lease().is_some_and(CheckDefinition::is_restored_lease)
             && self.has_living_agent(&registration.register.node)
     }
@@ -72,7 +74,7 @@ impl State {
         let node = self.catalog.node_called(&register.node).or_else(|| self.former_node(registration));
         let adds_no_second_lease =
             |node: &NodeName| self.host_lease(node).is_none_or(|present| present.definition.id == lease.id);
-        self.has(Feature::HostsKeepTheirNodes)
+        self.had(replay::HOSTS_KEEP_THEIR_NODES)
             && register.service.is_none()
             && register.checks.len() == 1
             && node.is_some_and(|node| adds_no_second_lease(&node.name))
@@ -82,7 +84,7 @@ impl State {
     pub(crate) fn has_living_agent(&self, node: &NodeName) -> bool {
         self.host_lease(node).is_some_and(|lease| {
             lease.status != Status::Critical
-                && !(self.has(Feature::HostsKeepTheirNodes) && lease.is_restored_lease())
+                && !(self.had(replay::HOSTS_KEEP_THEIR_NODES) && lease.is_restored_lease())
         })
     }
 

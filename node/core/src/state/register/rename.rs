@@ -7,10 +7,10 @@ use crate::{
     catalog::{HostRowId, Node},
     command::{NodeDefinition, Registration},
     deadline::DeadlineKey,
-    feature::Feature,
     health::Check,
     id::{InstanceKey, NodeName},
     outcome::Rejection,
+    replay,
     state::State,
     writer::Writer,
 };
@@ -19,7 +19,7 @@ impl State {
     /// Node that a host's registration would rename: that of a host with the same id and another name.
     pub(crate) fn former_node(&self, registration: &Registration) -> Option<&Arc<Node>> {
         let lease = registration.host_lease()?;
-        if !self.has(Feature::HostsKeepTheirNodes) || lease.is_restored_lease() {
+        if !self.had(replay::HOSTS_KEEP_THEIR_NODES) || lease.is_restored_lease() {
             return None;
         }
         let register = &registration.register;

@@ -5,7 +5,6 @@ use crate::{
     catalog::{Instance, Node},
     codec,
     command::{CheckDefinition, Command, Deregister, ExistingChecks, Register, Registration, Scope, Target},
-    feature::Feature,
     health::{Check, HOST_CONTACT},
     id::{CheckId, CheckKey, NodeName},
     limits,
@@ -31,6 +30,10 @@ impl SavedNode {
     }
 }
 
+fn removal(node: &NodeName, target: Target) -> Command {
+    Command::Deregister(Deregister { node: node.clone(), target, scope: Scope::Host })
+}
+
 impl State {
     /// Removal of a node that the saved state doesn't have.
     pub(super) fn node_to_remove(
@@ -38,7 +41,7 @@ impl State {
         node: &Node,
         saved: &mut SavedState,
     ) -> Result<Option<Command>, PlanError> {
-        Ok(self.loses_node(&node.name, saved)?.then(|| self.removal(&node.name, Target::Node)))
+        Ok(self.loses_node(&node.name, saved)?.then(|| removal(&node.name, Target::Node)))
     }
 
     /// The same for an instance.
@@ -51,7 +54,7 @@ impl State {
         let stays = is_clusters_instance(instance)
             || saved.has(TableNumber::Instances, &instance.key())?
             || self.goes_with_node(node, saved)?;
-        Ok((!stays).then(|| self.removal(node, Target::Instance(instance.service.id.clone()))))
+        Ok((!stays).then(|| removal(node, Target::Instance(instance.service.id.clone()))))
     }
 
     /// The same for a check.
@@ -67,7 +70,7 @@ impl State {
             // The others go with their instance.
             || !check.instance_key().map_or(Ok(true), |key| saved.has(TableNumber::Instances, &key))?
             || self.goes_with_node(node, saved)?;
-        Ok((!stays).then(|| self.removal(node, Target::Check(check.definition.id.clone()))))
+        Ok((!stays).then(|| removal(node, Target::Check(check.definition.id.clone()))))
     }
 
     fn loses_node(&self, node: &NodeName, saved: &mut SavedState) -> Result<bool, PlanError> {
@@ -82,11 +85,6 @@ impl State {
         let checks = self.health.checks.count(first(node.clone())..first(node.next()));
         Ok(self.catalog.count_on_node(node) + checks <= ROWS_REMOVED_WITH_NODE
             && self.loses_node(node, saved)?)
-    }
-
-    fn removal(&self, node: &NodeName, target: Target) -> Command {
-        let scope = if self.has(Feature::AgentsOwnTheirRows) { Scope::Host } else { Scope::Node };
-        Command::Deregister(Deregister { node: node.clone(), target, scope })
     }
 
     /// Registration of a saved host with its lease. A lease ends unless an agent renews it. One that has ended

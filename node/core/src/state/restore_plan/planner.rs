@@ -12,10 +12,8 @@ use crate::{
     catalog::Instance,
     codec,
     command::{Command, Guard},
-    feature::Feature,
     id::{CheckKey, Index, InstanceKey, LeaseId, NodeName},
     identity::IdentityChange,
-    rules::RULES_KNOWN,
     state::{State, tables::TableNumber},
     stored::{ConfigUpdate, PreparedQueryUpdate, Stored},
     table::Table,
@@ -30,12 +28,21 @@ const STEP_INTERVALS: usize = 4;
 const STEP_COMPARISONS: usize = 256;
 
 /// Plans a restore step by step, each against the state that the steps before it have left.
+///
+/// The steps give the state the keys, the catalog, the prepared queries and the config entries of a saved one. What is
+/// equal isn't changed, so the steps after an interrupted restore finish it.
+///
+/// All sessions and leases end first. Keys of the saved state that would end with a lease are left out. The nodes of
+/// servers, and what the cluster registers there itself, stay as they are. So do the node and the lease of a host whose
+/// agent is alive. No removal leaves a tombstone.
+///
+/// Identities, their credentials and the cluster's CA stay as they are. Invitations for servers and operators are
+/// revoked, as by every restore.
 pub struct Planner {
     phases: VecDeque<Phase>,
     /// Index at the beginning. Nodes, instances and checks that clients create later aren't removed, and keys
     /// that they lock or bind to a lease later aren't changed.
     began: Index,
-    is_marked: bool,
 }
 
 /// Selection of the rows that differ.
@@ -69,20 +76,9 @@ impl Planner {
     /// catalog is in the middle, so that no keys delay a registration after the removal of its predecessor.
     ///
     /// # Errors
-    /// The result doesn't fit, or the feature level in force doesn't support a command.
+    /// The result doesn't fit.
     pub fn begin(present: &State, saved: &mut SavedState, capacity: Option<u64>) -> Result<Self, PlanError> {
-        let is_marked = present.has(Feature::RestoreSteps);
-        present.check_room_for(saved, capacity, is_marked)?;
-        if present.rules() < RULES_KNOWN {
-            let (mut trial, mut grows) = (Self::for_one_state(present, saved), false);
-            while let Some(step) = trial.next_step(present, saved)? {
-                step.iter().try_for_each(|command| present.admits(command))?;
-                grows |= step.iter().any(|command| command.grows(present.rules()));
-            }
-            if grows && !is_marked {
-                present.check_room_for_unmarked_steps(capacity)?;
-            }
-        }
+        present.check_room_for(saved, capacity)?;
         let shrinks = |table, bytes: u64| {
             let rows = saved.rows(table);
             rows.end - rows.start < bytes
@@ -103,18 +99,7 @@ impl Planner {
         phases.extend([Phase::InstanceRemovals(None), Phase::CheckRemovals(None)]);
         phases.push_back(Phase::Keys(KeysCursor::new(saved), Pass::All));
         phases.extend(late.into_iter().map(|(phase, _)| phase));
-        Ok(Self { phases, began: present.index, is_marked })
-    }
-
-    /// Planner that is given `present` for all steps. It looks at each row once, so it repeats no command.
-    pub(super) fn for_one_state(present: &State, saved: &SavedState) -> Self {
-        let mut phases = VecDeque::from(Phase::endings(present));
-        phases.push_back(Phase::Keys(KeysCursor::new(saved), Pass::All));
-        phases.extend(Phase::REMOVALS);
-        phases.push_back(Phase::Hosts(saved.rows(TableNumber::Nodes)));
-        phases.extend(Phase::registrations(saved, Pass::All));
-        phases.extend([Phase::Queries, Phase::Config]);
-        Self { phases, began: present.index, is_marked: false }
+        Ok(Self { phases, began: present.index })
     }
 
     /// Commands of the next step, which may have none. They may be executed in any order and at the same time,
@@ -141,9 +126,7 @@ impl Planner {
                 break;
             }
         }
-        let marked = |command: Command| {
-            if self.is_marked && command.grows(state.rules()) { command.into_restore_step() } else { command }
-        };
+        let marked = |command: Command| if command.grows() { command.into_restore_step() } else { command };
         Ok(Some(step.into_iter().map(marked).collect()))
     }
 }
@@ -265,7 +248,7 @@ impl State {
 
     /// Commands for the config entries.
     fn config_to_restore(&self, saved: &Stored) -> Vec<Vec<Command>> {
-        let steps = self.stored.config.restoration(&saved.config, self.has(Feature::ConfigRestore));
+        let steps = self.stored.config.restoration(&saved.config);
         let command = |change| Command::ConfigEntry(Box::new(ConfigUpdate { change, guard: Guard::Always }));
         let commands = |step: Vec<_>| step.into_iter().map(command).collect();
         steps.into_iter().map(commands).collect()

@@ -5,14 +5,10 @@
 //! - A full cluster is beyond its limits by the last writes that it accepted.
 //! - Tombstones and audit records grow even in a full cluster, and by the restore itself. Those beyond the
 //!   file's own count only above half of the capacity, which a server has to spare.
-//!
-//! Below the level of [`Feature::RestoreSteps`] a full cluster would refuse the last steps, so it gets neither.
 
 use super::{PlanError, SavedState};
 use crate::{
-    codec,
-    feature::Feature,
-    limits,
+    codec, limits,
     outcome::Rejection,
     state::{
         State,
@@ -23,11 +19,6 @@ use crate::{
 
 /// Encoded size of the audit record of a registration or a removal, with names of usual length.
 const AUDIT_RECORD_BYTES: u64 = 256;
-
-/// True if a step was refused because the cluster is full, which may pass.
-pub fn is_for_lack_of_room(rejection: &Rejection) -> bool {
-    matches!(rejection, Rejection::QuotaExceeded { .. } | Rejection::MemoryFull { .. })
-}
 
 /// Effect of a restore on the rows of a table.
 #[derive(Clone, Copy, PartialEq)]
@@ -123,12 +114,11 @@ impl SavedSize {
 }
 
 impl State {
-    /// Refuses a restore whose result doesn't fit. `is_marked` says that its steps will be exempt from the limits.
+    /// Refuses a restore whose result doesn't fit.
     pub(super) fn check_room_for(
         &self,
         saved: &mut SavedState,
         capacity: Option<u64>,
-        is_marked: bool,
     ) -> Result<(), PlanError> {
         let (mut bytes, mut memory) = (saved.size.bytes, saved.size.memory);
         for (table, rows, size) in self.table_sizes().filter(|(table, ..)| fate(*table) == Fate::Kept) {
@@ -137,7 +127,7 @@ impl State {
         }
         let limit = self.quota();
         // An eighth of the least quota is the largest transaction.
-        if bytes > limit + if is_marked { limit / 8 } else { 0 } {
+        if bytes > limit + limit / 8 {
             return Err(Rejection::QuotaExceeded { used: bytes, limit }.into());
         }
         if saved.size.is_hopeless() {
@@ -159,25 +149,11 @@ impl State {
         let trail = self.trail_after_restore(&saved.size);
         memory += trail;
         let spared = trail.saturating_sub(saved.size.trail).min(capacity / 2);
-        let limit = if is_marked { self.memory_after_restore_max(capacity) + spared } else { capacity };
-        if memory > limit {
+        if memory > self.memory_after_restore_max(capacity) + spared {
             Err(Rejection::MemoryFull { used: memory, limit: capacity }.into())
         } else {
             Ok(())
         }
-    }
-
-    /// Refuses a restore whose steps aren't marked, if the cluster would refuse the first that writes. Such a step
-    /// also counts as growth if it removes more than it adds.
-    pub(super) fn check_room_for_unmarked_steps(&self, capacity: Option<u64>) -> Result<(), Rejection> {
-        let (used, limit) = (self.bytes() - self.kv.history_bytes(), self.quota());
-        if used > limit {
-            return Err(Rejection::QuotaExceeded { used, limit });
-        }
-        let used = self.memory().live;
-        capacity
-            .filter(|limit| used > *limit)
-            .map_or(Ok(()), |limit| Err(Rejection::MemoryFull { used, limit }))
     }
 
     /// A state that is too large already may be replaced by one that is no larger.
@@ -188,8 +164,7 @@ impl State {
     /// Memory of the tombstones and audit records if a restore removes and registers everything.
     fn trail_after_restore(&self, saved: &SavedSize) -> u64 {
         let present = self.catalog.nodes.len() + self.catalog.instances.len() + self.leases.rows.len();
-        let is_audited = self.is_governed() && self.has(Feature::Audit);
-        let records = if is_audited { present + saved.registrations } else { 0 };
+        let records = if self.is_governed() { present + saved.registrations } else { 0 };
         let records_max = usize::try_from(self.audit.retention().records).unwrap_or(usize::MAX);
         let after = |(table, rows, bytes): (TableNumber, usize, u64)| {
             let (made, rows_max) = match table {

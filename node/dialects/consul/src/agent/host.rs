@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use http::StatusCode;
 use spine_core::{
     AGENT_STOPPED, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind,
-    CheckUpdate, Command, Deregister, Dialect, ExistingChecks, Feature, HOST_LEASE_NOTES, HostRows, HostView,
-    Index, Instance, NodeDefinition, NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status,
+    CheckUpdate, Command, Deregister, Dialect, ExistingChecks, HOST_LEASE_NOTES, HostRows, HostView, Index,
+    Instance, NodeDefinition, NodeName, NodeServices, OneCheck, Register, Registration, Scope, Status,
     Target, Thresholds, Ttl, UpdateSource,
     access::{Access, Mode, Need, Resource},
     catalog::HostRowId,
@@ -24,7 +24,6 @@ use crate::{
     host::{HostRegistration, HostState, LeaseRenewal, ProbeReport, Removed, path},
     reply::Reply,
     routes::{Route, route_table},
-    unsupported,
 };
 
 #[rustfmt::skip]
@@ -115,9 +114,6 @@ async fn remove_if_present(call: &Call, node: &NodeName, check: &str) -> Result<
 pub(crate) async fn shut_down(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     call.require(agents_need(&node))?;
-    if call.registry().rules() < Feature::HostsAnnounceShutdown.level() {
-        return Err(unsupported::error("the shutdown of a host before `spine upgrade finalize`"));
-    }
     // Only a registration of the host removes the check, so another node would keep it for ever.
     lease_of(&call, &node).ok_or_else(|| Failure::UnknownCheckId(LEASE.to_owned()))?;
     let check = CheckDefinition {
@@ -163,8 +159,7 @@ fn refuse_rename(call: &Call, node: &NodeName, id: &str) -> Result<Option<Reply>
         return Ok(None);
     };
     call.require(agents_need(node))?;
-    if view.rules() < Feature::HostsKeepTheirNodes.level() || call.require(agents_need(&former.name)).is_ok()
-    {
+    if call.require(agents_need(&former.name)).is_ok() {
         return Ok(None);
     }
     let text = format!(
@@ -231,21 +226,15 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     if body.stopping {
         update.output = AGENT_STOPPED.into();
     }
-    let has_timing = call.registry().rules() >= Feature::HostsTimeTheirRows.level();
-    let reply = if let Some(timing) = body.timing.filter(|_| has_timing) {
+    let reply = if let Some(timing) = body.timing {
         call.json(&host_timing::renew(&call, update, &timing).await?)
     } else {
         call.propose(Command::CheckUpdate(update)).await?;
         Reply::empty(StatusCode::OK)
     };
     remove_if_present(&call, &node, HOST_CONTACT).await?;
-    let has = |feature: Feature| call.registry().rules() >= feature.level();
     let is_outdated = lease_of(&call, &node).is_none_or(|lease| {
-        // Before that level the cluster could refuse the registration for the restored lease, or for its quota.
-        let is_restored = has(Feature::HostsKeepTheirNodes) && lease.is_restored_lease();
-        let lacks_detail =
-            has(Feature::AgentsReportMisses) && body.reports_misses && !lease.details.agent_reports_misses;
-        is_restored || lacks_detail
+        lease.is_restored_lease() || body.reports_misses && !lease.details.agent_reports_misses
     });
     if is_outdated {
         return Err(Failure::UnknownCheckId(LEASE.to_owned()));
@@ -267,16 +256,13 @@ pub(crate) async fn state(call: Call) -> HandlerResult {
 }
 
 fn host_state(host: HostView, call: &Call) -> HostState<Arc<Instance>, Arc<Check>> {
-    let removed = host.tombstones.map(|tombstones| {
-        let mut removed = Removed::default();
-        for id in tombstones {
-            match id {
-                HostRowId::Instance(id) => removed.instances.insert(id),
-                HostRowId::Check(id) => removed.checks.insert(id),
-            };
-        }
-        removed
-    });
+    let mut removed = Removed::default();
+    for id in host.tombstones {
+        match id {
+            HostRowId::Instance(id) => removed.instances.insert(id),
+            HostRowId::Check(id) => removed.checks.insert(id),
+        };
+    }
     let stranger = call.registry().newest_view(&Context::new(Dialect::Consul));
     let settings = stranger.access_settings();
     let is_public = |resource| stranger.is_public(&Need::all(Access::Read, resource));

@@ -33,7 +33,7 @@ impl Listeners {
         HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static(""))
     }
 
-    /// Listeners of the host agent that sent a request. An agent of release 0.4.0 names none.
+    /// Listeners of the host agent that sent a request.
     pub(super) fn of_host(call: &Call) -> Self {
         let header = call.headers.get(HOST_LISTENERS);
         header.and_then(|value| serde_json::from_slice(value.as_bytes()).ok()).unwrap_or_default()

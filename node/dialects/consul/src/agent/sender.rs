@@ -8,7 +8,7 @@
 
 use http::HeaderName;
 use spine_core::{
-    Dialect, Feature, NodeName, Scope,
+    Dialect, NodeName, Scope,
     access::{Access, Need, Resource},
 };
 use spine_registry::{
@@ -64,8 +64,7 @@ impl Call {
 
     /// Scope of a request that means only the node of [`Call::node`], which has checked the sender's proof.
     pub(super) fn node_scope(&self) -> Scope {
-        let has_level = self.registry().rules() >= Feature::AgentsOwnTheirRows.level();
-        let Some(host) = self.named_host().ok().flatten().filter(|_| has_level) else {
+        let Some(host) = self.named_host().ok().flatten() else {
             return Scope::Node;
         };
         // A client of the host may have the right to its service instead.

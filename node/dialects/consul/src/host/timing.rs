@@ -41,7 +41,7 @@ pub struct RowAge {
 #[serde(transparent)]
 pub struct ProgramCredential(pub Arc<str>);
 
-/// Body of the response to a renewal with a [`TimingRequest`]. Servers send none below feature level 9.
+/// Body of the response to a renewal with a [`TimingRequest`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct TimingResponse {

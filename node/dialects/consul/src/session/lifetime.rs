@@ -18,7 +18,7 @@ pub(super) fn of(name: &str, ttl: Ttl) -> Ttl {
 ///
 /// A native lease with a node and such a TTL can't be told from it. That is harmless, because only a renewal
 /// through Consul's API asks.
-pub fn is_short_session(lease: &LeaseView, texts: &TtlTexts) -> bool {
+pub(super) fn is_short_session(lease: &LeaseView, texts: &TtlTexts) -> bool {
     let (Some(lasts), Some(terms)) = (lease.ttl, &lease.terms) else {
         return false;
     };

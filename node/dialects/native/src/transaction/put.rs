@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use spine_core::{
-    CatalogOp, CatalogRow, ExistingChecks, Feature, NodeName, Register, Registration, Rejection, ReplacedBy,
-    Service, ServiceName, Weights,
+    CatalogOp, CatalogRow, ExistingChecks, NodeName, Register, Registration, ReplacedBy, Service,
+    ServiceName, Weights,
     access::{Access, Need, Resource},
 };
 use spine_proto::v1::{self, catalog_put::Row as WireRow, transact_op::Op as WireOp};
@@ -133,11 +133,6 @@ fn check(view: &View, node: NodeName, wire: v1::CheckDefinition) -> Decoded<Cata
         return invalid(format!("only the agent of the host {node} writes its lease; leave that check out"));
     };
     let details = checks.remove(&check.id).unwrap_or_default();
-    // The core checks this level for registrations only.
-    let (needed, current) = (Feature::HostAgents.level(), view.rules());
-    if details.is_alias() && current < needed {
-        return Err(Rejection::RulesTooLow { needed, current, older: Vec::new() }.into());
-    }
     if let Some(before) = before.filter(|_| check.status.is_none()) {
         check.status = Some(before.status);
         if check.output.is_empty() {

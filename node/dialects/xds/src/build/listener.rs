@@ -66,8 +66,6 @@ pub(super) fn tcp(stat_prefix: &str, cluster: &str) -> TcpProxy {
 #[derive(Clone, Copy)]
 pub(crate) struct Caller<'a> {
     pub service: &'a str,
-    /// False while the sidecars of some servers would close a connection to a named port that has the name.
-    pub is_named_at_all_ports: bool,
     /// Setting of `local_idle_timeout_ms`.
     pub idle_timeout_ms: Option<u64>,
 }
@@ -77,7 +75,7 @@ impl Caller<'_> {
     /// isn't set in the cluster, because all callers share that.
     pub(super) fn tcp_filters(self, stat_prefix: &str, cluster: &str, port: &str) -> Vec<Filter> {
         let name = tls::caller_server_name(self.service, port);
-        let naming = name.filter(|_| port.is_empty() || self.is_named_at_all_ports).map(|name| {
+        let naming = name.map(|name| {
             let value = FilterStateValue {
                 object_key: Some("envoy.network.upstream_server_name".into()),
                 format_string: Some(SubstitutionFormatString {

@@ -9,8 +9,8 @@ use std::{
 
 use serde_json::{Value, json};
 use spine_core::{
-    ChainOf, DefaultIntention, Endpoint, Feature, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry,
-    Query, ServiceName, Topic, WallTime,
+    ChainOf, DefaultIntention, Endpoint, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry, Query,
+    ServiceName, Topic, WallTime,
     access::{Access, Need, Resource},
     mesh::{ANY_SERVICE, Proxy},
     stored::{ChainOptions, ConfigEntry, ConfigKey, ConfigKind},
@@ -348,7 +348,6 @@ impl<'a> OwnReader<'a> {
         let global = self.entry(ConfigKind::ProxyDefaults, "global", parse)?.unwrap_or_default();
         Ok(Caller {
             service,
-            is_named_at_all_ports: self.full.rules() >= Feature::CallersNamedAtAllPorts.level(),
             idle_timeout_ms: sidecar::idle_timeout_ms(config, &global["Config"], &mut self.part.snapshot),
         })
     }

@@ -11,8 +11,7 @@ use crate::{
     inspector::Age,
     keys::{counted, quoted, rule_name},
     note::Note,
-    numbers::{self, Skip},
-    pair,
+    numbers, pair,
 };
 
 /// Comparisons after which a cutover is given up, if each has found new changes.
@@ -74,9 +73,9 @@ impl KeyCopier<'_> {
         }
         notes.push(match to {
             Side::Old => numbers::WAY_BACK.to_owned(),
-            Side::Spine => Skip::attempt(self.stores.old, self.stores.spine, std::slice::from_ref(self.root))
-                .await?
-                .note(),
+            Side::Spine => {
+                numbers::skip(self.stores.old, self.stores.spine, std::slice::from_ref(self.root)).await?
+            }
         });
         if !self.is_complete {
             self.catch_up(self.root).await?;

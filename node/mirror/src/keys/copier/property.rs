@@ -115,8 +115,6 @@ struct World {
     restores_of_spine: u32,
     other_cluster: Keys,
     record: Record,
-    /// False below feature level 8.
-    keeps_safeguards: bool,
     now: u64,
     fault: Fault,
     fail_after: Option<u8>,
@@ -227,7 +225,7 @@ impl World {
             let owner = ownership.owner(&prefix).unwrap();
             ownership.owners.insert(prefix.clone(), owner);
             ownership.cutover = Some(Cutover { prefix, to: owner.other() });
-            self.record.safeguards.is_cutover_forced = is_forced && self.keeps_safeguards;
+            self.record.safeguards.is_cutover_forced = is_forced;
         }
     }
 
@@ -322,7 +320,7 @@ impl KeyStore for Registry<'_> {
                 "a late value of {key:?} is lost"
             );
             let is_misled = world.fault == Fault::OtherCluster;
-            assert!(!is_misled || !world.keeps_safeguards, "{key:?} is written for another cluster");
+            assert!(!is_misled, "{key:?} is written for another cluster");
             let is_wanted = world.protected.contains(key) && world.keys[self.0.other()].contains_key(key);
             assert!(
                 entry.is_some() || !is_wanted || world.fault == Fault::Empty,
@@ -398,10 +396,8 @@ impl SpineKeyStore for Registry<'_> {
         Ok(world.history.get(key).into_iter().flatten().filter(|at| **at <= revision).count() % 2 == 1)
     }
 
-    async fn skip(&self, _: OldPosition) -> Result<bool> {
-        let mut world = self.1.lock();
-        world.request()?;
-        Ok(world.keeps_safeguards)
+    async fn skip(&self, _: OldPosition) -> Result<()> {
+        self.1.lock().request()
     }
 
     async fn finish_cutover(&self, cutover: &Cutover, completes: bool, _: Vec<String>) -> Result<()> {
@@ -423,20 +419,15 @@ impl RecordStore for Registry<'_> {
         Ok(self.1.lock().record.clone())
     }
 
-    async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<bool> {
+    async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<()> {
         let mut world = self.1.lock();
         world.request()?;
-        if world.keeps_safeguards {
-            let all = &mut world.record.safeguards;
-            if all
-                .by_subject
-                .insert(subject.clone(), safeguard.clone())
-                .is_none_or(|before| before.plan != safeguard.plan)
-            {
-                all.confirmed.remove(subject);
-            }
+        let all = &mut world.record.safeguards;
+        let before = all.by_subject.insert(subject.clone(), safeguard.clone());
+        if before.is_none_or(|before| before.plan != safeguard.plan) {
+            all.confirmed.remove(subject);
         }
-        Ok(world.keeps_safeguards)
+        Ok(())
     }
 
     fn now(&self) -> u64 {
@@ -503,7 +494,7 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
             Step::Backup if world.fault != Fault::Older => {
                 world.backup = (world.keys.old.clone(), world.positions.old);
             }
-            Step::BackupSpine if world.keeps_safeguards => {
+            Step::BackupSpine => {
                 world.backup_of_spine = Some((world.keys.spine.clone(), world.record.clone()));
             }
             Step::RestoreSpine => {
@@ -581,8 +572,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Plays the steps, and then lets the mirror make both sides equal.
-fn check_history(steps: Vec<Step>, keeps_safeguards: bool) {
-    let mut world = World { keeps_safeguards, ..World::default() };
+fn check_history(steps: Vec<Step>) {
+    let mut world = World::default();
     world.record.ownership.owners.insert(Key::new(), Side::Old);
     world.other_cluster.insert("a/foreign".into(), Entry::new("v".into(), 0, false));
     (0..PREFIXES.len()).for_each(|prefix| world.create(prefix, Kind::Plain, false));
@@ -595,7 +586,6 @@ fn check_history(steps: Vec<Step>, keeps_safeguards: bool) {
     let mut world = shared.lock();
     world.fault = Fault::None;
     world.fail_after = None;
-    world.keeps_safeguards = true;
     world.release_locks();
     drop(world);
     play(&shared, &[vec![Step::Copy; 4], vec![Step::Confirm; 4]].concat(), false);
@@ -615,7 +605,7 @@ fn a_restore_is_unsettled_until_the_chosen_keys_are_copied() {
     for decision in [Step::Confirm, cutover(true)] {
         let mut settled = 0;
         for requests in 0..40 {
-            let mut world = World { keeps_safeguards: true, ..World::default() };
+            let mut world = World::default();
             world.record.ownership.owners.insert(Key::new(), Side::Old);
             world.create(1, Kind::Plain, false);
             let shared = Mutex::new(world);
@@ -638,7 +628,7 @@ fn a_restore_is_unsettled_until_the_chosen_keys_are_copied() {
 #[test]
 fn the_plan_after_a_restore_gets_a_new_id_when_an_inner_prefix_is_given_back() {
     use Step::{BackupSpine, Copy, Cutover, RestoreSpine};
-    let mut world = World { keeps_safeguards: true, ..World::default() };
+    let mut world = World::default();
     world.record.ownership.owners.insert(Key::new(), Side::Spine);
     let shared = Mutex::new(world);
     let plan_after = |steps: &[Step]| {
@@ -655,10 +645,7 @@ fn the_plan_after_a_restore_gets_a_new_id_when_an_inner_prefix_is_given_back() {
 fn restored_keys_that_the_old_registry_has_lost_are_not_deleted() {
     use Step::{Answer, BackupSpine, Copy, RestoreSpine};
     let forced = Step::Cutover { prefix: 0, is_forced: true };
-    check_history(
-        vec![BackupSpine, Answer(Fault::Older), forced, Copy, Copy, RestoreSpine, Copy, Copy],
-        true,
-    );
+    check_history(vec![BackupSpine, Answer(Fault::Older), forced, Copy, Copy, RestoreSpine, Copy, Copy]);
 }
 
 #[test]
@@ -667,7 +654,7 @@ fn a_mirror_that_outlives_a_restore_stores_the_position_of_the_old_registry_agai
     let low_position = [Answer(Fault::Older), Copy, BackupSpine];
     let restore = [Answer(Fault::None), Copy, RestoreSpine, Copy, Copy];
     let next_mirror = [Restart, Answer(Fault::Older), Copy];
-    check_history([&low_position[..], &restore, &next_mirror].concat(), true);
+    check_history([&low_position[..], &restore, &next_mirror].concat());
 }
 
 #[test]
@@ -685,21 +672,20 @@ fn a_confirmation_does_not_delete_keys_that_were_hidden_from_its_plan() {
         // The round after it fails, so the confirmation waits for the next mirror, which sees all keys.
         Step::Confirm,
     ];
-    check_history(steps, true);
+    check_history(steps);
 }
 
 proptest! {
     #[test]
     fn no_key_vanishes_from_both_sides_unless_a_client_has_deleted_it(
         steps in prop::collection::vec(step(), 0..60),
-        keeps_safeguards in prop::bool::weighted(0.8),
     ) {
-        check_history(steps, keeps_safeguards);
+        check_history(steps);
     }
 
     #[test]
     fn no_value_is_lost_without_a_wrong_answer_or_force(mut steps in prop::collection::vec(step(), 0..60)) {
         steps.retain(|step| !step.may_lose_values());
-        check_history(steps, true);
+        check_history(steps);
     }
 }
