@@ -60,7 +60,7 @@ impl Catalog {
 }
 
 /// A row from a newer release may have details that this one doesn't know.
-fn decoded<T: DeserializeOwned>(rows: Vec<Value>) -> impl Iterator<Item = Arc<T>> {
+pub(super) fn decoded<T: DeserializeOwned>(rows: Vec<Value>) -> impl Iterator<Item = Arc<T>> {
     rows.into_iter().filter_map(|row| {
         let too_new =
             |_: &_| tracing::error!("a row of this host is newer than this agent; upgrade the agent");
@@ -90,7 +90,7 @@ pub(super) mod tests {
             node_created: Index(1),
             instances: Vec::new(),
             checks: changed.map(|row| serde_json::to_value(row).unwrap()).collect(),
-            removed: None,
+            removed: Removed::default(),
             mode: Mode::Open,
             public_discovery: false,
             datacenter: "dc1".into(),

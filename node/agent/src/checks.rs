@@ -228,7 +228,7 @@ mod tests {
     use tokio::task::yield_now;
 
     use super::*;
-    use crate::{Options, catalog::Catalog, limits::AGENT_PROBE_RUNS_MAX, offers::Source};
+    use crate::{Options, limits::AGENT_PROBE_RUNS_MAX, offers::Source};
 
     /// Prober that remembers how many of its probes ran at the same time.
     #[derive(Default)]
@@ -257,7 +257,7 @@ mod tests {
         7, "Critical", "", 5, false, 7, 9]]"#;
 
     fn rows(rows: &str) -> Vec<Arc<Check>> {
-        Catalog::of_checks(serde_json::from_str(rows).unwrap()).checks.into_values().collect()
+        crate::catalog::decoded(serde_json::from_str(rows).unwrap()).collect()
     }
 
     #[test]

@@ -442,7 +442,7 @@ mod tests {
         atomic::{AtomicU64, Ordering},
     };
 
-    use spine_core::{NodeName, RULES_KNOWN, identity::ClusterCa};
+    use spine_core::{NodeName, identity::ClusterCa};
 
     use super::*;
     use crate::{
@@ -459,10 +459,12 @@ mod tests {
         let local = Local::new(NodeName::parse("n1").unwrap()).with_seal_keys(keys(&[8, 7]));
         let cx = Context::new(Dialect::Internal);
         let ca = ClusterCa { generation: 2, sealed: old.seal(old.newest().unwrap(), what, b"key").into() };
-        for command in [Command::RulesRaise(RULES_KNOWN), Command::Identity(IdentityChange::SetCa(ca).into())]
-        {
-            local.propose(&cx, command).await.unwrap().result.unwrap();
-        }
+        local
+            .propose(&cx, Command::Identity(IdentityChange::SetCa(ca).into()))
+            .await
+            .unwrap()
+            .result
+            .unwrap();
         let status = seal_status(&local, &cx).await.unwrap();
         assert_eq!(status.sealed, [("the cluster's CA 2".to_owned(), old.ids().next().cloned())]);
 
@@ -490,7 +492,6 @@ mod tests {
             let keys = SealKeys::new(vec![new, old.clone()], bits);
             let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()).with_seal_keys(keys));
             let cx = Context::new(Dialect::Internal);
-            local.propose(&cx, Command::RulesRaise(RULES_KNOWN)).await.unwrap().result.unwrap();
             add_data_key(&*local, &cx, &old, None).await.unwrap();
             write(&*local, &cx, "db", NewValue::Given(b"first"), None).await.unwrap();
             let before = data_key(&*local, &cx).await.unwrap();

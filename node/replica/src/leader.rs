@@ -382,8 +382,8 @@ fn removed_member(view: View<'_>) -> Option<MemberName> {
 #[cfg(test)]
 mod tests {
     use spine_core::{
-        Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, Renewal, RenewalRequest, Repeat, Request,
-        Revision, access::Authorization,
+        Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, RULES_MIN, Renewal, RenewalRequest, Repeat,
+        Request, Revision, access::Authorization,
     };
 
     use super::{applied::apply, *};
@@ -393,7 +393,7 @@ mod tests {
     static NO_RELEASES: BTreeMap<u64, ReleaseRun> = BTreeMap::new();
 
     fn applied(commands: impl IntoIterator<Item = Command>) -> State {
-        let mut state = State::new();
+        let mut state = State::new().with_newest_rules();
         for command in commands {
             apply(&mut state, command);
         }
@@ -441,9 +441,9 @@ mod tests {
         duties.entry_made(Duration::from_secs(9));
         assert_eq!(duties.due(view(&state, 9_999)), None);
         assert_eq!(duties.due(view(&state, 10_000)), Some(Duty::Propose(Command::Pulse)));
-        assert_eq!(duties.due(view(&state, 10_051)), None);
+        assert_eq!(duties.due(view(&state, 10_001)), None);
         duties.done();
-        assert_eq!(duties.due(view(&state, 10_052)), Some(Duty::Propose(Command::Pulse)));
+        assert_eq!(duties.due(view(&state, 10_002)), Some(Duty::Propose(Command::Pulse)));
     }
 
     #[test]
@@ -514,35 +514,41 @@ mod tests {
 
     #[test]
     fn pulses_are_short_and_a_slow_cluster_gets_several_in_an_entry() {
-        let pulse = |rules: u32| {
-            let ttl = Ttl::seconds(10);
-            let grants = (1..=3_000).map(|id| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl }));
-            let mut state = applied(grants.chain([Command::RulesRaise(rules)]));
-            state.apply(&Entry {
-                time: Time(10_000),
-                wall: WallTime(0),
-                requests: vec![Request::internal(Command::Pulse)],
-            });
-            let mut duties = duties();
-            let due = [10_000, 10_005, 10_035, 10_335].map(|time| {
-                duties.done();
-                match duties.due(view(&state, time)) {
-                    Some(Duty::Propose(Command::Pulse)) => 1,
-                    Some(Duty::Pulses(count)) => count,
-                    other => panic!("{other:?}"),
-                }
-            });
-            let ended = (1..=3_000).filter(|id| state.lease_deadline(LeaseId(*id)).is_none());
-            (ended.count(), due)
-        };
-        assert_eq!(pulse(6), (1_000, [1, 1, 1, 1]));
-        assert_eq!(pulse(7), (125, [1, 1, 5, 8]));
+        let ttl = Ttl::seconds(10);
+        let mut state =
+            applied((1..=3_000).map(|id| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl })));
+        state.apply(&Entry {
+            time: Time(10_000),
+            wall: WallTime(0),
+            requests: vec![Request::internal(Command::Pulse)],
+        });
+        let mut duties = duties();
+        let due = [10_000, 10_005, 10_035, 10_335].map(|time| {
+            duties.done();
+            match duties.due(view(&state, time)) {
+                Some(Duty::Propose(Command::Pulse)) => 1,
+                Some(Duty::Pulses(count)) => count,
+                other => panic!("{other:?}"),
+            }
+        });
+        let ended = (1..=3_000).filter(|id| state.lease_deadline(LeaseId(*id)).is_none());
+        assert_eq!((ended.count(), due), (125, [1, 1, 5, 8]));
+    }
+
+    #[test]
+    fn old_data_is_migrated_before_anything_ends() {
+        let mut state = State::new();
+        apply(&mut state, Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(10) }));
+        let raise = Command::RulesRaise(RULES_MIN);
+        assert_eq!(duties().due(view(&state, 10_000)), Some(Duty::Propose(raise.clone())));
+        apply(&mut state, raise);
+        assert_eq!(duties().due(view(&state, 10_000)), Some(Duty::Propose(Command::Pulse)));
     }
 
     #[test]
     fn an_entry_every_five_seconds_while_a_deadline_exists() {
         let mut duties = duties();
-        assert_eq!(duties.due(view(&State::new(), 5_000)), None);
+        assert_eq!(duties.due(view(&applied([]), 5_000)), None);
         let state = with_lease();
         assert_eq!(duties.due(view(&state, 4_999)), None);
         assert_eq!(duties.due(view(&state, 5_000)), Some(Duty::Stamp));
@@ -554,7 +560,8 @@ mod tests {
     #[test]
     fn an_entry_every_ten_minutes_while_newer_rules_wait() {
         let mut duties = duties();
-        let mut state = applied([Command::Pulse]);
+        let mut state = State::new();
+        apply(&mut state, Command::RulesRaise(RULES_MIN));
         assert_eq!(duties.due(view(&state, 599_999)), None);
         assert_eq!(duties.due(view(&state, 600_000)), Some(Duty::Stamp));
         apply(&mut state, Command::RulesRaise(RULES_KNOWN));

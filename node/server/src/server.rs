@@ -395,7 +395,6 @@ impl Server {
             clock,
             rng: world.rng.clone(),
             data_dir: locations.data_dir.clone(),
-            definition_files: files.files.clone(),
             upkeep: upkeep::UpkeepSchedule::of(&config),
             has_peer_port: config.peer.is_some(),
         };

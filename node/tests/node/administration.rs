@@ -14,7 +14,7 @@ use spine_client::{
 };
 use spine_consul::NOTATION;
 use spine_core::{
-    Command, Dialect, GovernanceChange, GovernanceUpdate, NodeName, RULES_KNOWN, Ttl,
+    Command, Dialect, GovernanceChange, GovernanceUpdate, NodeName, Ttl,
     access::{AccessSettings, GLOBAL_MANAGEMENT, Mode, Token},
 };
 use spine_fixtures::issuer::{Issuer, TestLoginHost};
@@ -56,7 +56,6 @@ async fn apply(registry: &Local, command: Command) {
 
 async fn governed() -> Arc<Local> {
     let registry = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-    apply(&registry, Command::RulesRaise(RULES_KNOWN)).await;
     govern(&registry).await;
     registry
 }

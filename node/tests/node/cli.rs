@@ -27,7 +27,7 @@ use hyper_util::rt::TokioIo;
 use indicatif::ProgressDrawTarget;
 use spine_cli::{ClientCommand, Exit, Streams, aliases};
 use spine_consul::ConsulService;
-use spine_core::{Command as Change, Dialect, Member, NodeName, RULES_KNOWN, Ttl};
+use spine_core::{Command as Change, Dialect, Member, NodeName, Ttl};
 use spine_fixtures::issuer::Issuer;
 use spine_native::{Settings, services};
 use spine_registry::{Context as Call, Registry, local::Local, seal::SealKeys};
@@ -381,12 +381,7 @@ impl Runner for Script {
                 self.runtime.block_on(self.registry.propose(&cx, up))?.result?;
                 Ok(String::new())
             }
-            ("newest_rules", []) => {
-                self.raise_rules()?;
-                Ok(String::new())
-            }
             ("governed", []) => {
-                self.raise_rules()?;
                 self.runtime.block_on(administration::govern(&self.registry));
                 self.governed = true;
                 Ok(String::new())
@@ -460,19 +455,6 @@ impl Script {
             Ok(String::new())
         })
     }
-
-    /// Puts the newest feature level into force.
-    fn raise_rules(&self) -> Result<(), Box<dyn Error>> {
-        let mut server = up(1);
-        if let Change::MemberUp(member) = &mut server {
-            member.rules = RULES_KNOWN;
-        }
-        for change in [server, Change::RulesRaise(RULES_KNOWN)] {
-            let cx = Call::new(Dialect::Internal);
-            self.runtime.block_on(self.registry.propose(&cx, change))?.result?;
-        }
-        Ok(())
-    }
 }
 
 fn write(file: &str, text: &str) -> Result<String, Box<dyn Error>> {
@@ -500,7 +482,7 @@ fn up(number: u64) -> Change {
         http_address: address(8500),
         grpc_address: address(8502),
         version: "0.1.0".into(),
-        rules: 1,
+        rules: spine_core::RULES_KNOWN,
     })
 }
 

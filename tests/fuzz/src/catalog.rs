@@ -4,8 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use axum::{body::Body, extract::Request};
 use serde_json::json;
-use spine_core::{Command, Dialect, NodeName, RULES_KNOWN};
-use spine_registry::{Context, Registry, local::Local};
+use spine_core::NodeName;
+use spine_registry::local::Local;
 use tower::ServiceExt;
 
 use crate::{consul, seeds};
@@ -19,8 +19,6 @@ pub(crate) static REGISTRY: LazyLock<Arc<Local>> = LazyLock::new(|| {
         assert!(router.clone().oneshot(request).await.unwrap().status().is_success(), "{path}");
     };
     tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
-        let raise = Command::RulesRaise(RULES_KNOWN);
-        registry.propose(&Context::new(Dialect::Internal), raise).await.unwrap().result.unwrap();
         for line in seeds::text("node/dialects/dns/tests/scripts", "").lines() {
             for (method, path) in [("PUT", "/v1/catalog/register"), ("POST", "/v1/query")] {
                 if let Some(body) = line.strip_prefix(&format!("{method} \"{path}\" ")) {

@@ -19,7 +19,7 @@ use std::{
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use spine_core::{Feature, RULES_KNOWN};
+use spine_core::{RULES_KNOWN, RULES_MIN};
 use spine_tests::{
     compat::must,
     http,
@@ -44,7 +44,8 @@ fn the_archived_data_of_each_release_opens_whole() {
 
         server.serve(&options);
         must_answer(server.http, &answers);
-        assert_eq!(server.put("stranger", "x"), !has(server.http, Feature::Governance), "the mode is kept");
+        assert_eq!(server.put("stranger", "x"), !is_governed(&release), "the mode is kept");
+        assert_eq!(server.metric("spine_rules"), Some(RULES_MIN.into()), "the previous release can return");
 
         // The rows also outlast the newest feature level, and a checkpoint of this release.
         must_run(spine_process::binary(), &server, &["upgrade", "finalize"]);
@@ -112,16 +113,16 @@ fn write_archive(release: &Release, file: &Path) {
     let mut server = Server::new(place.path(), "n1");
     server.set_binary(&binary);
     let keys = key_options(place.path());
-    let is_governed = !["0.1.0", "0.2.0", "0.3.0"].contains(&&*release.version);
+    let is_governed = is_governed(release);
     let options: &[&str] = if is_governed { &[&keys[0], &keys[1]] } else { &[] };
     server.serve(options);
     if is_governed {
         must_run(&binary, &server, &["governance", "mode", "writes"]);
     }
-    let mut paths = write_rows(server.http, "checkpointed");
+    let mut paths = write_rows(release, server.http, "checkpointed");
     stop_with_checkpoint(&mut server);
     server.serve(options);
-    paths.extend(write_rows(server.http, "logged"));
+    paths.extend(write_rows(release, server.http, "logged"));
     let answers = read_answers(server.http, paths);
     server.kill();
     pack(place.path(), &["n1"], &answers, file);
@@ -132,7 +133,7 @@ fn read_answers(server: SocketAddr, paths: Vec<String>) -> Answers {
 }
 
 /// Writes rows of this name, of the kinds that the server knows. Returns the paths that read them.
-fn write_rows(server: SocketAddr, name: &str) -> Vec<String> {
+fn write_rows(release: &Release, server: SocketAddr, name: &str) -> Vec<String> {
     let put = |path: &str, body: Value| send(server, Method::PUT, path, &body);
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     for (flags, key) in ["plain", "größe", "changed", "changed", "deleted"].into_iter().enumerate() {
@@ -149,7 +150,7 @@ fn write_rows(server: SocketAddr, name: &str) -> Vec<String> {
         format!("catalog/service/{name}"),
         format!("health/checks/{name}"),
     ];
-    if !has(server, Feature::Mesh) {
+    if !is_governed(release) {
         return paths;
     }
 
@@ -196,8 +197,9 @@ fn must_run(binary: &Path, server: &Server, arguments: &[&str]) {
     must(&mut command);
 }
 
-fn has(server: SocketAddr, feature: Feature) -> bool {
-    http::metric(server, "spine_rules").is_some_and(|level| level >= feature.level().into())
+/// True for the releases whose archives have access control, the mesh and all that came with 0.4.0.
+fn is_governed(release: &Release) -> bool {
+    !["0.1.0", "0.2.0", "0.3.0"].contains(&&*release.version)
 }
 
 /// JSON of a successful response of Consul's API to the management token, or null if it has no body.

@@ -403,13 +403,6 @@ fn must_read_data_of(release: &Release) {
     server.serve(&[]);
     assert!(server.metric("spine_index").unwrap() >= index);
     must_have_all(server.http);
-    if server.metric("spine_rules") == Some(1.0) {
-        let (status, said) = txn(server.http, &register("new", 0));
-        assert_eq!(status, 501, "{said}");
-        assert!(said.contains("run `spine upgrade finalize`"), "{said}");
-        let (status, said) = txn(server.http, &key_alone("mixed"));
-        assert_eq!(status, 200, "{said}");
-    }
     finalize(server.grpc);
     let (status, said) = txn(server.http, &register("new", 0));
     assert_eq!(status, 200, "{said}");
@@ -484,7 +477,7 @@ fn modify_index(server: SocketAddr, key: &str) -> u64 {
     rows[0]["ModifyIndex"].as_u64().unwrap()
 }
 
-/// Transaction that needs feature level 2: it sets a node, a service on it, and a key.
+/// Transaction that sets a node, a service on it, and a key.
 fn register(name: &str, index: u64) -> String {
     serde_json::json!([
         {"Node": {"Verb": "set", "Node": {"Node": "outside", "Address": "10.0.0.1"}}},
@@ -493,11 +486,6 @@ fn register(name: &str, index: u64) -> String {
         {"KV": {"Verb": "set", "Key": name, "Value": "MQ=="}},
     ])
     .to_string()
-}
-
-/// Transaction that feature level 1 supports.
-fn key_alone(name: &str) -> String {
-    serde_json::json!([{"KV": {"Verb": "set", "Key": name, "Value": "MQ=="}}]).to_string()
 }
 
 fn txn(server: SocketAddr, body: &str) -> (u16, String) {

@@ -9,8 +9,8 @@ use spine_consul::{
     ConsulService, HOST,
     host::{HostState, Statement},
 };
-use spine_core::{Command, Dialect, NodeName, RULES_KNOWN, WallTime, access::Mode};
-use spine_registry::{Context, Registry, local::Local};
+use spine_core::{NodeName, WallTime, access::Mode};
+use spine_registry::local::Local;
 use tower::ServiceExt;
 
 use super::*;
@@ -26,7 +26,6 @@ struct Cluster(ConsulService);
 impl Cluster {
     async fn new() -> Self {
         let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-        local.propose(&Context::new(Dialect::Internal), Command::RulesRaise(RULES_KNOWN)).await.unwrap();
         let cluster = Self(ConsulService::new(local, spine_fixtures::consul::settings()));
         cluster.register_host().await;
         cluster

@@ -72,8 +72,6 @@ impl Default for Script {
             local,
         };
         script.member("n1", "10.0.0.1").unwrap();
-        // Prepared queries came with feature level 5.
-        script.change(Change::RulesRaise(5)).unwrap();
         script
     }
 }

@@ -174,7 +174,10 @@ mod tests {
         let default = ConfiguredGovernance { public_discovery: true, ..configured(Mode::All) };
         let level = Feature::PublicDiscovery.level();
         assert_eq!(default.first_settings(level - 1), configured(Mode::All).first_settings(level));
-        assert_eq!(default.first_settings(level).map(|command| command.rules()), Some(level));
+        assert_eq!(
+            default.first_settings(level),
+            Some(update(GovernanceChange::SetSettings(default.settings())))
+        );
     }
 
     #[test]
@@ -183,7 +186,6 @@ mod tests {
             management: Some(ManagementToken { secret: SecretHash([7; 32]), accessor: 1 }),
             ..configured(Mode::Writes)
         };
-        assert_eq!(governance.first_token(&State::new(), WallTime(0)), None, "older rules");
         let mut state = in_mode(Mode::Writes, false);
         let command = governance.first_token(&state, WallTime(0)).expect("it is due");
         apply(&mut state, command);
@@ -197,7 +199,6 @@ mod tests {
     #[test]
     fn the_root_authority_is_registered_once_and_never_again_after_its_revocation() {
         let governance = ConfiguredGovernance { root: Some([7; 32]), ..configured(Mode::Writes) };
-        assert_eq!(governance.first_authority(&State::new()), None, "older rules");
         let mut state = in_mode(Mode::Writes, false);
         let command = governance.first_authority(&state).expect("it is due");
         apply(&mut state, command);
@@ -215,7 +216,6 @@ mod tests {
             replaced_root(state, Some(request))
         };
         let root = |state: &State| state.governance().root_authority().cloned().expect("it exists");
-        assert_eq!(replace(&State::new(), 1, Index(0)), None, "older rules");
         let mut state = in_mode(Mode::Writes, false);
         assert_eq!(replaced_root(&state, None), None);
         let first = replace(&state, 1, Index(0)).expect("a cluster without a root gets one");

@@ -354,7 +354,7 @@ mod tests {
     fn no_revision_is_spared_while_growth_is_slowed_down() {
         let quota = 16 << 20;
         let mut state = State::new();
-        apply(&mut state, Command::RulesRaise(2));
+        apply(&mut state, Command::RulesRaise(spine_core::RULES_KNOWN));
         apply(&mut state, Command::QuotaSet(quota));
         for number in 0..30 {
             let put = Command::Put(Put {

@@ -335,28 +335,13 @@ mod tests {
 
     #[test]
     fn a_cluster_begins_with_the_rules_of_its_founders() {
-        let (state, members) = (State::new(), BTreeMap::new());
-        let due = |state: &State, hold, founded_with| {
-            LevelRaiser::new(hold, founded_with).due(View {
-                state,
-                time: Time(0),
-                wall: WallTime(0),
-                now: Duration::ZERO,
-                renewal_batches: 0,
-                lags: false,
-                heard: &NO_ANSWERS,
-                members: &members,
-                releases: &BTreeMap::new(),
-                root_key: None,
-            })
-        };
-        for hold in [RulesHold::default(), RulesHold::Always] {
-            assert_eq!(due(&state, hold, RULES_KNOWN), Some(RULES_KNOWN));
-            assert_eq!(due(&state, hold, 2), Some(2), "one founder knows no newer ones");
-            assert_eq!(due(&state, hold, 0), None, "an older release has founded it");
-        }
-        let mut begun = state.clone();
-        apply(&mut begun, Command::Pulse);
-        assert_eq!(due(&begun, RulesHold::default(), RULES_KNOWN), None);
+        let first =
+            |state: &State, founded_with| LevelRaiser::new(RulesHold::Always, founded_with).first(state);
+        let mut state = State::new();
+        assert_eq!(first(&state, RULES_KNOWN), RULES_KNOWN);
+        assert_eq!(first(&state, RULES_MIN), RULES_MIN, "one founder knows no newer ones");
+        assert_eq!(first(&state, 0), RULES_MIN, "an older release has founded it");
+        apply(&mut state, Command::Pulse);
+        assert_eq!(first(&state, RULES_KNOWN), RULES_MIN, "the data of a single server is old");
     }
 }

@@ -364,6 +364,10 @@ mod tests {
         Applied, Entry, Guard, Index, KeyRange, KeysRestore, LeaseId, Put, Renewal, Renewed, Repeat, Time,
         WallTime,
     };
+    use spine_core::{
+        GovernanceChange, GovernanceUpdate,
+        access::{AccessSettings, Mode},
+    };
     use spine_registry::registry::Credential;
     use tokio::time::{Duration, Instant};
 
@@ -432,7 +436,10 @@ mod tests {
 
     #[tokio::test]
     async fn requests_of_own_clients_and_forwarded_ones_are_checked_alike() {
-        let too_low = Command::HoldRelease;
+        let mut settings = AccessSettings::default();
+        (settings.mode, settings.public_discovery) = (Mode::All, true);
+        let too_low =
+            Command::Governance(GovernanceUpdate::always(GovernanceChange::SetSettings(settings)).into());
         let invalid = Command::QuotaSet(0);
         for forwarded in [false, true] {
             let cases = [

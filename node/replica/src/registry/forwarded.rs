@@ -135,16 +135,16 @@ fn decode<T: DeserializeOwned>(forwarded: proto::Forwarded) -> Result<(T, Envelo
 
 #[cfg(test)]
 mod tests {
-    use spine_core::Command;
-
     use super::*;
+    use crate::registry::requester::Requester;
+    use spine_core::Command;
 
     #[test]
     fn a_forwarded_request_waits_no_longer_than_the_limit() {
         let forwarded = |remaining_ms| proto::Forwarded {
             content: codec::encode_row(&Request::internal(Command::Pulse)).into(),
             remaining_ms,
-            requester: None,
+            requester: Some((&Requester::default()).into()),
         };
         let wait = |remaining_ms| {
             let began = Instant::now();

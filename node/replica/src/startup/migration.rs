@@ -75,3 +75,49 @@ pub(super) fn may_start(own: u64, roster: &Roster, peers: &[RunningPeer]) -> Res
     let voters = || roster.members.iter().filter(|(_, member)| member.votes);
     Ok(2 * voters().filter(|(node, _)| running.contains(node)).count() > voters().count())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{PeerRelease::*, *};
+    use crate::{
+        raft::{Peer, roster::RosterMember},
+        startup::identity::Identity,
+    };
+
+    /// Decision of server 1 among the voters 1 to 5 and the learner 6.
+    fn decide(peers: &[(u64, PeerRelease)]) -> Result<bool, StartRefusal> {
+        let peer = |node| Peer { name: format!("n{node}"), address: String::new() };
+        let mut roster = Roster::alone(Identity::random(&*crate::World::real().rng), peer(1));
+        roster.members =
+            (1..=6).map(|node| (node, RosterMember { peer: peer(node), votes: node < 6 })).collect();
+        let running = |&(node, release)| RunningPeer { name: peer(node).name, node, release };
+        may_start(1, &roster, &peers.iter().map(running).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn old_data_waits_for_a_majority_of_the_voters_with_this_release() {
+        assert_eq!(decide(&[(2, Current), (3, Current)]), Ok(true));
+        // A server at two addresses, a learner, a stranger, and this server itself.
+        assert_eq!(
+            decide(&[(2, Current), (2, Current), (6, Current), (7, Current), (1, Current)]),
+            Ok(false)
+        );
+    }
+
+    #[test]
+    fn any_member_with_an_older_release_stops_the_start() {
+        let refusal = StartRefusal::BesideOlderRelease { other: "n6".into() };
+        assert_eq!(decide(&[(2, Current), (3, Current), (6, Outdated)]), Err(refusal));
+        assert_eq!(
+            decide(&[(2, Current), (3, Current), (7, Outdated)]),
+            Ok(true),
+            "it is of another cluster"
+        );
+    }
+
+    #[test]
+    fn a_server_that_only_lags_starts_beside_the_previous_release() {
+        assert_eq!(decide(&[(2, Outdated), (3, Previous)]), Ok(true));
+        assert_eq!(decide(&[(7, Previous)]), Ok(false));
+    }
+}

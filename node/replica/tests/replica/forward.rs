@@ -388,7 +388,7 @@ async fn forward_client(cluster: &Cluster, to: usize) -> ForwardClient<Channel> 
     ForwardClient::new(endpoint.connect().await.unwrap())
 }
 
-/// A follower of an older release sends no requester, and a faulty one may send anything.
+/// A faulty follower may send anything.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_judges_what_a_follower_forwards() {
     let cluster = Cluster::start().await;
@@ -402,10 +402,11 @@ async fn the_leader_judges_what_a_follower_forwards() {
         })
     };
     let requests = [
-        (put("a", "1"), None),
+        (put("a", "1"), requester(v1::Dialect::Etcd)),
         (put("b", "1"), requester(v1::Dialect::Consul)),
         (put("", "1"), requester(v1::Dialect::Consul)),
         (put("c", "1"), requester(v1::Dialect::Unspecified)),
+        (put("d", "1"), None),
     ];
     let request = v1::ProposeRequest {
         header: Some(header(&cluster, (leader + 1) % 3, leader)),
@@ -431,7 +432,9 @@ async fn the_leader_judges_what_a_follower_forwards() {
     let refused: Vec<_> = refused.collect();
     assert_eq!(refused[..2], [None, None]);
     assert!(refused[2].as_ref().is_some_and(|text| text.contains("key")), "{refused:?}");
-    assert!(refused[3].as_ref().is_some_and(|text| text.contains("unknown API")), "{refused:?}");
+    for refusal in &refused[3..] {
+        assert!(refusal.as_ref().is_some_and(|text| text.contains("unknown API")), "{refused:?}");
+    }
     cluster.stop().await;
 }
 
@@ -455,7 +458,10 @@ async fn one_peer_has_only_so_many_calls_on_their_way() {
             requests: vec![v1::Forwarded {
                 content: codec::encode_row(&Request::internal(put("nobody", "hears"))).into(),
                 remaining_ms: 60_000,
-                requester: None,
+                requester: Some(v1::Requester {
+                    dialect: v1::Dialect::Internal.into(),
+                    ..v1::Requester::default()
+                }),
             }],
         };
         async move { client.propose(request).await }

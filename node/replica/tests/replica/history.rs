@@ -115,9 +115,7 @@ impl Play {
 
 #[test]
 fn an_apiserver_is_the_only_one_to_compact_also_before_the_upgrade_is_final() {
-    for (level, value_bytes) in
-        [(RULES_KNOWN, 0), (RULES_KNOWN, 32 << 10), (spine_core::Feature::Etcd.level(), 0)]
-    {
+    for (level, value_bytes) in [(RULES_KNOWN, 0), (RULES_KNOWN, 32 << 10), (spine_core::RULES_MIN, 0)] {
         let mut play = Play { value_bytes, ..Play::new(serving(ROOMY), level) };
         let mut compacted = Revision(0);
         play.run(5);
@@ -128,7 +126,7 @@ fn an_apiserver_is_the_only_one_to_compact_also_before_the_upgrade_is_final() {
             play.send(Dialect::Etcd, Command::Compact(seen));
             compacted = seen;
         }
-        assert_eq!(play.state.compacted_by_client_at().is_some(), level == RULES_KNOWN);
+        assert!(play.state.compacted_by_client_at().is_some());
     }
 }
 

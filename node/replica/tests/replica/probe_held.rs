@@ -16,9 +16,9 @@ use std::{
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use spine_core::{
-    CheckDefinition, CheckDetails, CheckId, CheckKind, Command, ExistingChecks, InstanceId, Member,
-    NodeDefinition, Query, RULES_KNOWN, Register, Registration, Service, ServiceHealth, ServiceName, Status,
-    TcpProbe, Thresholds, Ttl, Weights,
+    CheckDefinition, CheckDetails, CheckId, CheckKind, ExistingChecks, InstanceId, NodeDefinition, Query,
+    RULES_KNOWN, Register, Registration, Service, ServiceHealth, ServiceName, Status, TcpProbe, Thresholds,
+    Ttl, Weights,
 };
 use spine_registry::{Registry, local::Local};
 use spine_replica::{
@@ -108,9 +108,6 @@ async fn host(local: &Local, name: &str, address: &str, target: Option<&str>) {
 /// Cluster with this number of hosts that never answer.
 async fn with_silent_hosts(count: usize) -> Arc<Local> {
     let local = local().await;
-    let member = Member::clone(local.hub().newest().members().next().unwrap());
-    propose(&local, Command::MemberUp(Member { rules: RULES_KNOWN, ..member })).await;
-    propose(&local, Command::RulesRaise(RULES_KNOWN)).await;
     for n in 0..count {
         host(&local, &format!("silent{n}"), "192.0.2.1", Some("127.0.0.1:80")).await;
     }

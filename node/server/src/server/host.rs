@@ -22,7 +22,6 @@ use tokio::{sync::Semaphore, time::timeout};
 use super::{bootstrap_reset, ops::ServerHandles};
 use crate::{
     config::{Config, ServerIdentity},
-    definitions::DefinitionFiles,
     machine::{self, Disk},
     server::upkeep::UpkeepSchedule,
     telemetry::{self, metrics::Metrics},
@@ -44,7 +43,6 @@ pub(super) struct Host {
     marks: Arc<Marks>,
     peer_tls: Option<MemberTls>,
     data_dir: PathBuf,
-    definition_files: DefinitionFiles,
     dns: Arc<super::dns::Parts>,
     config: BTreeMap<String, String>,
     unprotected_ports: Vec<String>,
@@ -82,7 +80,6 @@ impl Host {
             metrics: handles.metrics.clone(),
             clock: handles.clock.clone(),
             data_dir: handles.data_dir.clone(),
-            definition_files: handles.definition_files.clone(),
             dns: handles.dns.clone(),
             config: config.shown(),
             unprotected_ports: config.unprotected_ports().into_iter().map(str::to_owned).collect(),

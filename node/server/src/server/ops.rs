@@ -31,7 +31,6 @@ pub(super) struct ServerHandles {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) rng: Arc<dyn Rng>,
     pub(super) data_dir: PathBuf,
-    pub(super) definition_files: crate::definitions::DefinitionFiles,
     pub(super) process: Arc<ProcessControl>,
     pub(super) dns: Arc<dns::Parts>,
     pub(super) tokens: watch::Sender<ServerTokens>,

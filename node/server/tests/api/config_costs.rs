@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use serde_json::{Map, Value, json};
 use spine_consul::router as consul_router;
 use spine_core::{
-    Command, Dialect, GovernanceChange, MatchingIntentions, NodeName, ResolvePreparedQuery,
+    Dialect, GovernanceChange, MatchingIntentions, NodeName, ResolvePreparedQuery,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet},
     limits::{CHAIN_TARGETS_MAX, QUERY_NAME_BYTES_MAX},
 };
@@ -186,10 +186,9 @@ fn only_a_request_that_a_change_has_woken_passes_a_full_queue_of_filters() {
 }
 
 #[tokio::test]
-async fn too_much_work_is_refused_under_rules_that_would_apply_it() {
+async fn too_much_work_is_refused() {
     let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
     let server = Governed { router: consul_router(local.clone(), settings()), local };
-    server.apply(Command::RulesRaise(7)).await;
     set(&server, json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})).await;
     for name in ["web", "db"] {
         let targets: Vec<_> =

@@ -21,8 +21,8 @@ use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use spine_core::{
-    AccessBootstrap, Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Index, RULES_KNOWN,
-    Rejection, State, Topic, Ttl, WallTime, WholeState,
+    AccessBootstrap, Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Index, Rejection, State,
+    Topic, Ttl, WallTime, WholeState,
     access::{
         Access, AccessSettings, Mode, NamePattern, Policy, Reason, Refusal, Resource, Rule, RuleSet, Token,
     },
@@ -207,11 +207,7 @@ fn a_changed_policy_counts_at_once_for_any_number_of_tokens() {
         token.links.policies = vec!["p".into()];
         change(GovernanceChange::SetToken(token))
     });
-    let first = vec![
-        Command::RulesRaise(RULES_KNOWN),
-        change(GovernanceChange::SetSettings(settings)),
-        policy(Access::Write),
-    ];
+    let first = vec![change(GovernanceChange::SetSettings(settings)), policy(Access::Write)];
     apply(&mut state, first);
     apply(&mut state, tokens.collect());
     let allowed = |state: &State| {

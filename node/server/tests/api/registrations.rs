@@ -9,7 +9,7 @@ use http::StatusCode;
 use proptest::prelude::*;
 use serde_json::Value;
 use spine_core::{
-    Command, GovernanceChange, NodeName,
+    GovernanceChange, NodeName,
     access::{Access, AccessSettings, Mode, Resource},
 };
 use spine_fixtures::{
@@ -33,14 +33,13 @@ struct Site {
 }
 
 impl Site {
-    /// Starts at a feature level, with the token `owner`, which may write all that a sample has, and the token
+    /// Starts with the token `owner`, which may write all that a sample has, and the token
     /// `reader`.
-    async fn at_level(level: u32) -> Self {
+    async fn empty() -> Self {
         let local = std::sync::Arc::new(Local::new(NodeName::parse(NODE).unwrap()));
         let router = spine_consul::router(local.clone(), spine_fixtures::consul::settings());
         let native = CatalogClient::new(services(local.clone(), Settings::default()));
         let governed = Governed { local, router };
-        governed.apply(Command::RulesRaise(level)).await;
         let services = [SERVICE, SIDECAR, "db"].map(|name| (Access::Write, Resource::Service, name));
         governed
             .catalog_token("owner", &[&services[..], &[(Access::Write, Resource::Node, NODE)]].concat())
@@ -104,12 +103,8 @@ fn signed<T>(message: T, token: &str) -> Request<T> {
 }
 
 /// Registers a sample through each API that can say all of it, each time in a new registry.
-async fn through_each_api(
-    level: u32,
-    node: &v1::NodeDefinition,
-    sample: &Sample,
-) -> Vec<(&'static str, Site)> {
-    let native = Site::at_level(level).await;
+async fn through_each_api(node: &v1::NodeDefinition, sample: &Sample) -> Vec<(&'static str, Site)> {
+    let native = Site::empty().await;
     let request = v1::RegisterRequest { node_definition: Some(node.clone()), ..sample.native() };
     native.register(request, "owner").await.unwrap();
     let mut sites = vec![("native", native)];
@@ -124,7 +119,7 @@ async fn through_each_api(
         ]);
     }
     for (path, body) in requests {
-        let site = Site::at_level(level).await;
+        let site = Site::empty().await;
         site.put("/v1/catalog/register", &consul::node(NODE, node)).await;
         site.put(path, &body).await;
         sites.push((path, site));
@@ -148,7 +143,7 @@ proptest! {
     fn each_api_reads_what_any_has_registered(node in registrations::node(), sample in sample()) {
         run(async {
             let mut first = None;
-            for (api, site) in through_each_api(spine_core::RULES_KNOWN, &node, &sample).await {
+            for (api, site) in through_each_api(&node, &sample).await {
                 let read = site.instances(SERVICE, "owner").await.remove(0);
                 sample.assert_is(&read);
                 assert_eq!(read.node.unwrap().definition.as_ref(), Some(&node), "{api}");
@@ -161,11 +156,10 @@ proptest! {
         });
     }
 
-    /// Before level 9 the server completes the registration, and from then on the core.
     #[test]
-    fn writing_back_a_read_changes_nothing(level in 8..=9_u32, node in registrations::node(), sample in sample()) {
+    fn writing_back_a_read_changes_nothing(node in registrations::node(), sample in sample()) {
         run(async {
-            for (api, site) in through_each_api(level, &node, &sample).await {
+            for (api, site) in through_each_api(&node, &sample).await {
                 site.require_rights().await;
                 let before = site.last_change();
                 // The reader gets no secrets.

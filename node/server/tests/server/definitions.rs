@@ -199,19 +199,7 @@ async fn an_update_is_refused_while_a_file_defines_the_instance() {
     let client = spine_client::Client::connect(&server.locations().grpc.unwrap().to_string()).unwrap();
     let update = || client.catalog.update(spine_client::InstanceUpdate::new("web").weight(5));
     let refusal = update().await.unwrap_err().to_string();
-    assert!(refusal.contains("a file of the server n1 defines"), "{refusal}");
-    // Any other server has only the replicated state.
-    let update_in_state = spine_core::InstanceUpdate {
-        node: spine_core::NodeName::parse("n1").unwrap(),
-        id: spine_core::InstanceId::parse("web").unwrap(),
-        scope: spine_core::Scope::Servers,
-        change: spine_core::ServiceChange::default(),
-        ignores_agent: false,
-    };
-    let cx = spine_registry::Context::new(spine_core::Dialect::Internal);
-    let command = spine_core::Command::InstanceUpdate(update_in_state.into());
-    let refusal = server.registry().propose(&cx, command).await.unwrap().result.unwrap_err().to_string();
-    assert!(refusal.contains("a file of a server defines"), "{refusal}");
+    assert!(refusal.contains(r#"a file of a server defines "web" on n1"#), "{refusal}");
     write(&root, "");
     server.apply_definitions().await.unwrap();
     send(&server, "PUT /v1/agent/service/register", r#"{"Name": "web"}"#).await;

@@ -185,13 +185,13 @@ fn run_and_kill(release: &Release, place: &Path) -> Answers {
     let http = site.servers[0].http;
     let mut paths = Vec::new();
     for (at, name) in ["first", "second"].into_iter().enumerate() {
-        paths.extend(write_rows(http, name));
+        paths.extend(write_rows(release, http, name));
         fill_log(http);
         assert!(site.servers[at].process.stop(SOON).unwrap().unwrap().success());
         site.start(at, &["serve"]);
         site.servers[at].await_ready();
     }
-    paths.extend(write_rows(http, "logged"));
+    paths.extend(write_rows(release, http, "logged"));
     site.start_agent(&join);
     let agent = site.agent.http;
     let register = |port: u16| {

@@ -4,15 +4,11 @@ use spine_client::{
     Client,
     proto::{IntentionAction, IntentionSource, ServiceIntentions, ServiceSplit, SplitShare, chain_node},
 };
-use spine_core::{Command, Dialect, RULES_KNOWN};
-use spine_registry::{Context, Registry};
 use spine_tests::local_api::{LocalApi, local};
 
 /// Server that knows all features, and its client.
 async fn start() -> (LocalApi, Client) {
     let registry = local("").await;
-    let raise = Command::RulesRaise(RULES_KNOWN);
-    registry.propose(&Context::new(Dialect::Internal), raise).await.unwrap().result.unwrap();
     let api = LocalApi::serve(registry);
     let client = Client::builder(&api.address().to_string()).build().unwrap();
     (api, client)

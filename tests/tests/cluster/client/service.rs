@@ -7,9 +7,9 @@ use spine_client::{
     proto::{self, Endpoint},
     service::{Serve, ServiceGuard, State, Status},
 };
-use spine_core::{Dialect, RULES_KNOWN, Ttl};
+use spine_core::Ttl;
 use spine_fixtures::{cluster::Cluster, wait::until_true};
-use spine_registry::{Context, Registry, local::Local};
+use spine_registry::local::Local;
 use spine_testbed::{
     process::{Process, keep_from_user},
     relay::Relay,
@@ -31,8 +31,6 @@ fn connect(addresses: &str) -> Client {
 /// Registry whose time only passes when the test says so.
 async fn served() -> (Arc<Local>, LocalApi, Client) {
     let registry = local("").await;
-    let raise = spine_core::Command::RulesRaise(RULES_KNOWN);
-    registry.propose(&Context::new(Dialect::Internal), raise).await.unwrap().result.unwrap();
     let api = LocalApi::serve(registry.clone());
     let client = connect(&api.address().to_string());
     (registry, api, client)

@@ -173,16 +173,16 @@ fn a_healthy_cluster_has_one_finding_per_check() {
 
 #[test]
 fn corrections_that_wait_for_an_upgrade_are_a_warning_with_the_next_step() {
-    assert_eq!(problems_after(answer(|answer| answer.rules = 7)), [], "it lags behind");
-    for (known, advice) in [(RULES_KNOWN, "run `spine upgrade finalize`"), (8, "upgrade all servers")] {
+    assert_eq!(problems_after(answer(|answer| answer.rules = 10)), [], "it lags behind");
+    for (known, advice) in [(RULES_KNOWN, "run `spine upgrade finalize`"), (10, "upgrade all servers")] {
         let mut facts = three();
         for server in &mut facts.servers {
-            answer(|answer| answer.rules = 7)(server);
+            answer(|answer| answer.rules = 10)(server);
         }
         answer(|answer| answer.rules_known = known)(&mut facts.servers[1]);
         assert_eq!(problems(&facts), [all("rules", Warn)]);
         let finding = &feature_level::corrections(&facts)[0];
-        assert!(finding.measured.contains("request sessions have owners"), "{finding:?}");
+        assert!(finding.measured.contains("--keep-discovery shows no intentions"), "{finding:?}");
         assert!(finding.remedy.starts_with(advice), "{finding:?}");
     }
 }
@@ -316,6 +316,8 @@ fn an_unfinished_rotation_and_keys_of_former_servers_are_warnings() {
     ca.ca_key_known_to = vec!["n0".to_owned()];
     ca.seal_key_known_to = vec!["n0".to_owned()];
     assert_eq!(problems(&facts), [all("cluster CA", Warn), all("cluster CA", Warn)]);
+    facts.ca.as_mut().unwrap().recovery_key.clear();
+    assert_eq!(problems(&facts).len(), 3);
     facts.ca = Err(Obstacle::new(Cause::Unsupported, "release 0.4.0"));
     assert_eq!(certificates::cluster_ca(&facts), []);
 }
@@ -392,7 +394,11 @@ fn of(count: u64) -> ClusterFacts {
         exposed_secrets: Ok(0),
         mesh_root_expires_ms: None,
         used: Ok(crate::used_credentials::UsedCredentials::default()),
-        ca: Ok(v1::GetClusterCaResponse { generation: 1, ..v1::GetClusterCaResponse::default() }),
+        ca: Ok(v1::GetClusterCaResponse {
+            generation: 1,
+            recovery_key: vec![7; 32].into(),
+            ..v1::GetClusterCaResponse::default()
+        }),
     };
     for server in &mut facts.servers {
         let own = server.member.id;

@@ -30,7 +30,7 @@ async fn servers() -> [Router; 3] {
         rules: RULES_KNOWN,
     };
     let members = [1, 2, 3].map(|id| Command::MemberUp(member(id)));
-    for command in members.into_iter().chain([Command::RulesRaise(RULES_KNOWN)]) {
+    for command in members {
         local.propose(&Context::new(Dialect::Internal), command).await.unwrap().result.unwrap();
     }
     [1, 2, 3].map(|id| router(local.clone(), Settings { node: name(id), ..settings() }))

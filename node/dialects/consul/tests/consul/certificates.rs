@@ -15,7 +15,7 @@ use rustls::{
 };
 use serde_json::Value;
 use spine_consul::router;
-use spine_core::{Command, Dialect, MeshCa, RULES_KNOWN, Ttl, limits::LEAF_TTL_DEFAULT, mesh::CaUpdate};
+use spine_core::{Command, Dialect, MeshCa, Ttl, limits::LEAF_TTL_DEFAULT, mesh::CaUpdate};
 use spine_fixtures::consul::{seal_keys, settings};
 use spine_registry::{
     Context, Read, Registry, View, limits,
@@ -39,11 +39,11 @@ impl Mesh {
         let local = Arc::new(Local::new(settings().node).with_seal_keys(seal_keys()));
         local.advance(Ttl(1_800_000_000_000));
         let keys = local.seal_keys();
-        let seal = |id: &str, plain: &[u8]| Some(keys.seal_for_0_3(keys.newest().unwrap(), id, plain));
+        let seal = |id: &str, plain: &[u8]| {
+            Some(keys.seal(keys.newest().unwrap(), spine_registry::seal::Sealed::CaKey(id), plain))
+        };
         let root = ca::first_root("0123456789", local.newest_view(&cx()).wall(), seal).unwrap();
-        for command in [Command::CaRootSet(root), Command::RulesRaise(RULES_KNOWN)] {
-            local.propose(&cx(), command).await.unwrap().result.unwrap();
-        }
+        local.propose(&cx(), Command::CaRootSet(root)).await.unwrap().result.unwrap();
         Self { local, leaves: Leaves::default() }
     }
 

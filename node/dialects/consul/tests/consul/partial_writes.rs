@@ -8,9 +8,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::BodyExt;
-use spine_core::{Command, Dialect, NodeName, RULES_KNOWN};
+use spine_core::NodeName;
 use spine_fixtures::consul::settings;
-use spine_registry::{Context, Registry, local::Local};
+use spine_registry::{Registry, local::Local};
 use tower::ServiceExt;
 
 use super::bounds::{Fault, Faulty};
@@ -29,7 +29,6 @@ async fn send(
 
 async fn server() -> Arc<Local> {
     let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-    local.propose(&Context::new(Dialect::Internal), Command::RulesRaise(RULES_KNOWN)).await.unwrap();
     let node = r#"{"Node": "n1", "Address": "10.0.0.1"}"#;
     assert!(send(local.clone(), "PUT", "/v1/catalog/register", node).await.status().is_success());
     local

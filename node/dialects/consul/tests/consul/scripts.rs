@@ -140,11 +140,14 @@ impl Runner for Script {
                 args.reject_next()?;
                 self.member(&name)
             }
-            // Raises the feature level: raise LEVEL
-            "raise" => {
-                let level = args.next_pos().ok_or("level not given")?.parse()?;
+            // Stores session 1, with a TTL of 15 s, as release 0.5.0 did.
+            "short_session" => {
                 args.reject_next()?;
-                self.change(Change::RulesRaise(level))
+                let terms =
+                    spine_core::LeaseTerms { node: Some(NodeName::parse("n1")?), ..Default::default() };
+                let open =
+                    spine_core::LeaseOpen { id: spine_core::LeaseId(1), ttl: Some(Ttl::seconds(15)), terms };
+                self.change(Change::LeaseOpen(open.into()))
             }
             // Requires credentials, or no longer: governance open|writes|all [keep-discovery=true]
             "governance" => {

@@ -13,21 +13,17 @@ use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
-use spine_core::{Command, Dialect, Feature, NodeName, RULES_KNOWN, limits::STATE_QUOTA_MIN};
+use spine_core::{Command, Dialect, NodeName, limits::STATE_QUOTA_MIN};
 use spine_fixtures::consul::settings;
 use spine_registry::{Context, Registry, limits, local::Local, memory::MemoryLimit, snapshot_file};
 use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 
-const LEVEL: u32 = Feature::SnapshotsInArchives.level();
-
 struct Server(Arc<Local>);
 
 impl Server {
-    async fn at_level(level: u32) -> Self {
-        let server = Self(Arc::new(Local::new(NodeName::parse("n1").unwrap())));
-        server.apply(Command::RulesRaise(level)).await;
-        server
+    fn start() -> Self {
+        Self(Arc::new(Local::new(NodeName::parse("n1").unwrap())))
     }
 
     async fn apply(&self, command: Command) {
@@ -65,8 +61,8 @@ impl Server {
     }
 
     /// Server whose 10 MB differ from those of the returned file.
-    async fn overwritten(level: u32) -> (Self, Bytes) {
-        let server = Self::at_level(level).await;
+    async fn overwritten() -> (Self, Bytes) {
+        let server = Self::start();
         server.fill(1).await;
         let file = server.save().await;
         server.fill(2).await;
@@ -119,21 +115,30 @@ fn claiming(files: &Files, size: u64) -> Vec<u8> {
     gzipped(&[&tar[..tar.len() - 1_024], header("state.bin", size).as_bytes()].concat())
 }
 
+/// Plain form of an archive. In `state.bin` an index precedes its parts, and a mark and a length each of them.
+fn plain(files: &Files) -> Vec<u8> {
+    let (mut records, mut plain) = (&files[1].1[20..], Vec::new());
+    while let Some(([_, _, length @ ..], rest)) = records.split_first_chunk::<6>() {
+        let (part, rest) = rest.split_at(u32::from_be_bytes(*length) as usize);
+        plain.extend(part);
+        records = rest;
+    }
+    plain
+}
+
 fn refusal(file: &[u8]) -> String {
     snapshot_file::read(file, &mut |_| {}).err().expect("the file is refused").to_string()
 }
 
 #[tokio::test]
-async fn the_archive_is_sent_once_the_upgrade_is_final_and_both_forms_are_restored() {
-    let server = Server::at_level(LEVEL - 1).await;
+async fn an_archive_is_sent_and_both_forms_are_restored() {
+    let server = Server::start();
     let value = b"0123456789".repeat(20_000);
     server.ok("PUT", "/v1/kv/a", &value).await;
-    let plain = server.save().await;
-    assert!(plain.starts_with(b"SPINESNP"));
-
-    server.apply(Command::RulesRaise(LEVEL)).await;
     let archive = server.save().await;
     let files = unpacked(&archive);
+    let plain = Bytes::from(plain(&files));
+    assert!(plain.starts_with(b"SPINESNP"));
     let names: Vec<_> = files.iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["meta.json", "state.bin", "SHA256SUMS"]);
     let sum = |at: usize| format!("{}  {}\n", hex::encode(Sha256::digest(&files[at].1)), files[at].0);
@@ -154,7 +159,7 @@ async fn the_archive_is_sent_once_the_upgrade_is_final_and_both_forms_are_restor
 
 #[tokio::test]
 async fn a_damaged_archive_is_refused() {
-    let archive = Server::at_level(LEVEL).await.save().await;
+    let archive = Server::start().save().await;
     for length in 2..archive.len() {
         let error = refusal(&archive[..length]);
         assert!(error.contains(&format!("cut off after {length} bytes")), "{length}: {error}");
@@ -185,7 +190,7 @@ async fn a_damaged_archive_is_refused() {
 async fn other_compressed_files_are_named() {
     let of_consul = [("meta.json".to_owned(), br#"{"Version":1,"ID":"2-14-1","Index":14}"#.to_vec())];
     assert!(refusal(&gzipped(&tarred(&of_consul))).contains("`spine mirror`"));
-    let plain = Server::at_level(LEVEL - 1).await.save().await;
+    let plain = plain(&unpacked(&Server::start().save().await));
     let of_etcd = [0, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0xed, 0xda, 0x0c, 0xed];
     assert!(refusal(&of_etcd).contains("snapshot file of etcd"));
     for file in [&plain[..], &of_etcd] {
@@ -198,7 +203,7 @@ async fn other_compressed_files_are_named() {
 
 #[tokio::test]
 async fn an_archive_that_unpacks_to_too_much_is_refused() {
-    let server = Server::at_level(LEVEL).await;
+    let server = Server::start();
     let files = unpacked(&server.save().await);
     assert!(refusal(&claiming(&files, limits::ARCHIVE_STATE_BYTES_MAX)).contains("damaged"));
     assert!(refusal(&claiming(&files, limits::ARCHIVE_STATE_BYTES_MAX + 1)).contains("unpacks to"));
@@ -220,7 +225,7 @@ async fn an_archive_that_unpacks_to_too_much_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restore_waits_for_the_removal_of_history_but_not_for_ever_and_outlives_its_client() {
-    let (server, file) = Server::overwritten(RULES_KNOWN).await;
+    let (server, file) = Server::overwritten().await;
     server.0.hub().memory().set_limit(MemoryLimit(16 << 20));
     let restoring = server.send("PUT", "/v1/snapshot", &file);
     assert!(timeout(limits::RESTORE_HISTORY_WAIT_MAX / 2, restoring).await.is_err());
@@ -233,7 +238,7 @@ async fn a_restore_waits_for_the_removal_of_history_but_not_for_ever_and_outlive
 
 #[tokio::test(start_paused = true)]
 async fn a_restore_waits_for_a_checkpoint_that_keeps_replaced_values_but_not_for_ever() {
-    let server = Server::at_level(RULES_KNOWN).await;
+    let server = Server::start();
     let file = server.save().await;
     server.fill(1).await;
     let (hub, began) = (server.0.hub(), Instant::now());
@@ -245,25 +250,6 @@ async fn a_restore_waits_for_a_checkpoint_that_keeps_replaced_values_but_not_for
     }
     server.ok("PUT", "/v1/snapshot", &file).await;
     assert!(began.elapsed() >= limits::RESTORE_OLD_STATES_WAIT_MAX);
-}
-
-#[tokio::test(start_paused = true)]
-async fn at_an_older_level_a_restore_waits_for_room_in_the_quota() {
-    let (server, file) = Server::overwritten(Feature::RestoreSteps.level() - 1).await;
-    server.apply(Command::QuotaSet(STATE_QUOTA_MIN)).await;
-    let compacting = async {
-        sleep(limits::RESTORE_ROOM_WAIT_MAX / 100).await;
-        assert!(!server.is_restored().await);
-        server.compact().await;
-    };
-    tokio::join!(server.ok("PUT", "/v1/snapshot", &file), compacting);
-    assert!(server.is_restored().await);
-
-    server.fill(2).await;
-    let began = Instant::now();
-    let (_, why) = server.send("PUT", "/v1/snapshot", &file).await;
-    assert!(String::from_utf8_lossy(&why).contains("partly restored"), "{why:?}");
-    assert!(began.elapsed() >= limits::RESTORE_ROOM_WAIT_MAX);
 }
 
 #[tokio::test]
@@ -278,7 +264,7 @@ async fn a_full_disk_refuses_a_restore_before_any_change() {
             Ok(0)
         }
     }
-    let server = Server::at_level(RULES_KNOWN).await;
+    let server = Server::start();
     let file = server.save().await;
     server.ok("PUT", "/v1/kv/a", b"later").await;
     server.0.hub().spools().keep_in(Box::new(|| Box::new(Full)));
@@ -289,7 +275,7 @@ async fn a_full_disk_refuses_a_restore_before_any_change() {
 
 #[tokio::test]
 async fn a_snapshot_whose_reader_is_evicted_ends_with_an_error() {
-    let server = Server::at_level(RULES_KNOWN).await;
+    let server = Server::start();
     server.ok("PUT", "/v1/kv/a", &vec![1; 500_000]).await;
     let request = Request::builder().uri("/v1/snapshot").body(Body::empty()).unwrap();
     let mut body =

@@ -81,7 +81,6 @@ impl Server {
     /// credential.
     fn governed() -> Self {
         let server = Self::start();
-        server.change(Command::RulesRaise(4));
         let mut settings = AccessSettings::default();
         (settings.mode, settings.dry_run) = (Mode::All, true);
         let update = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));

@@ -76,7 +76,6 @@ impl TestServer {
             settings,
         ));
         let server = Self { local, host, router };
-        server.apply(Command::RulesRaise(RULES_KNOWN)).await;
         server.join(1, true).await;
         server
     }

@@ -1,7 +1,7 @@
 //! Tests of the audit trail.
 
 use spine_core::{
-    Command, Dialect, GovernanceChange, GovernanceUpdate, RULES_KNOWN,
+    Command, Dialect, GovernanceChange, GovernanceUpdate,
     access::{AccessSettings, Mode},
 };
 use spine_proto::v1::{self, audit_client::AuditClient};
@@ -16,10 +16,8 @@ async fn governed(dry_run: bool) -> (TestServer, AuditClient<Channel>) {
     let mut settings = AccessSettings::default();
     (settings.mode, settings.dry_run) = (Mode::Writes, dry_run);
     let change = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));
-    for command in [Command::RulesRaise(RULES_KNOWN), Command::Governance(Box::new(change))] {
-        let cx = Context::new(Dialect::Internal);
-        served.registry.local.propose(&cx, command).await.unwrap().result.unwrap();
-    }
+    let (cx, command) = (Context::new(Dialect::Internal), Command::Governance(Box::new(change)));
+    served.registry.local.propose(&cx, command).await.unwrap().result.unwrap();
     let audit = AuditClient::new(served.channel.clone());
     (served, audit)
 }

@@ -1,8 +1,7 @@
 //! Tests of nodes, instances and checks.
 
-use spine_core::{Command, Dialect, RULES_KNOWN, Ttl};
+use spine_core::Ttl;
 use spine_proto::v1::{self, deregister_request::Target, list_checks_request::Of};
-use spine_registry::{Context, Registry};
 use tonic::Code;
 
 use super::served::{TestServer, photo, ttl_check};
@@ -153,8 +152,6 @@ async fn registered_photo(served: &TestServer) -> v1::RegisterRequest {
 #[tokio::test]
 async fn ports_and_localities_are_read_back_and_replaced_with_their_row() {
     let served = TestServer::start().await;
-    let raise = Command::RulesRaise(RULES_KNOWN);
-    served.registry.propose(&Context::new(Dialect::Internal), raise).await.unwrap();
     let mut catalog = served.catalog();
     catalog.register(detailed_photo()).await.unwrap();
     let read = registered_photo(&served).await;
@@ -172,15 +169,4 @@ async fn ports_and_localities_are_read_back_and_replaced_with_their_row() {
     let mut too_high = detailed_photo();
     too_high.service.as_mut().unwrap().ports[1].port = 65_536;
     assert_eq!(catalog.register(too_high).await.unwrap_err().code(), Code::InvalidArgument);
-}
-
-#[tokio::test]
-async fn ports_and_localities_are_refused_below_feature_level_3() {
-    let served = TestServer::start().await;
-    let only_node = v1::RegisterRequest { service: None, ..detailed_photo() };
-    let only_instance = v1::RegisterRequest { service: detailed_photo().service, ..Default::default() };
-    for request in [only_node, only_instance] {
-        let refused = served.catalog().register(request).await.unwrap_err();
-        assert_eq!(refused.metadata().get("spine-code").unwrap(), "rules_too_low", "{refused:?}");
-    }
 }

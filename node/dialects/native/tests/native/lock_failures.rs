@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use spine_core::{
-    Command, Dialect, Feature, Rejection, Ttl,
+    Rejection, Ttl,
     access::{Reason, Refusal},
 };
 use spine_proto::v1;
-use spine_registry::{Context, Error, Registry};
+use spine_registry::Error;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -18,8 +18,6 @@ use super::{
 };
 
 const SOON: Duration = Duration::from_secs(30);
-const LEVEL: u32 = Feature::QueuesHaveLockDelays.level();
-
 /// Code and outcome of an error.
 fn verdict(status: &Status) -> [&str; 2] {
     ["spine-code", "spine-outcome"].map(|key| status.metadata().get(key).unwrap().to_str().unwrap())
@@ -101,15 +99,6 @@ async fn a_data_key_is_named_at_once() {
     assert_eq!(places(&served).await, 1);
 }
 
-async fn raise(served: &TestServer, level: u32) {
-    let cx = Context::new(Dialect::Internal);
-    let mut member = spine_core::Member::clone(served.registry.hub().newest().members().next().unwrap());
-    member.rules = level;
-    for command in [Command::MemberUp(member), Command::RulesRaise(level)] {
-        served.registry.propose(&cx, command).await.unwrap().result.unwrap();
-    }
-}
-
 /// Grants a lease with a lock delay of 30 s.
 async fn delayed_lease(served: &TestServer, ttl_ms: u64, id: Bytes) -> Bytes {
     let request = v1::LeaseGrantRequest { ttl_ms, id, lock_delay_ms: 30_000, ..Default::default() };
@@ -119,7 +108,6 @@ async fn delayed_lease(served: &TestServer, ttl_ms: u64, id: Bytes) -> Bytes {
 #[tokio::test]
 async fn the_successor_of_a_lost_holder_waits_for_the_lock_delay() {
     let served = TestServer::start().await;
-    raise(&served, LEVEL).await;
     let mut lock = served.lock();
     let lost = delayed_lease(&served, 2_000, Bytes::new()).await;
     let next = delayed_lease(&served, 600_000, Bytes::new()).await;
@@ -146,7 +134,6 @@ async fn the_successor_of_a_lost_holder_waits_for_the_lock_delay() {
 #[tokio::test]
 async fn a_refused_call_keeps_only_a_place_that_it_found() {
     let served = TestServer::start().await;
-    raise(&served, LEVEL).await;
     let mut lock = served.lock();
     let lease = delayed_lease(&served, 2_000, Bytes::new()).await;
     let keeping = v1::LockAcquireRequest { keep_place: true, ..acquire(&lease, 0) };
@@ -166,14 +153,13 @@ async fn a_refused_call_keeps_only_a_place_that_it_found() {
 }
 
 #[tokio::test]
-async fn neither_a_waiter_nor_a_holder_from_before_the_upgrade_causes_a_delay() {
+async fn a_waiter_causes_no_delay() {
     let served = TestServer::start().await;
-    raise(&served, LEVEL - 1).await;
-    let holder = delayed_lease(&served, 2_000, Bytes::new()).await;
+    let holder = lease(&served).await;
     assert!(served.lock().acquire(acquire(&holder, 0)).await.unwrap().into_inner().acquired);
-    raise(&served, LEVEL).await;
     let waiter = delayed_lease(&served, 2_000, Bytes::new()).await;
     served.lock().acquire(v1::LockAcquireRequest { keep_place: true, ..acquire(&waiter, 0) }).await.unwrap();
+    assert_eq!(places(&served).await, 2);
     served.registry.local.advance(Ttl::seconds(2));
-    assert_eq!(places(&served).await, 0);
+    assert_eq!(places(&served).await, 1);
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use spine_core::{
-    Command, Dialect, GovernanceChange, GovernanceUpdate, RULES_KNOWN,
+    Command, Dialect, GovernanceChange, GovernanceUpdate,
     access::{AccessSettings, Mode},
 };
 use spine_proto::v1::{
@@ -21,7 +21,6 @@ async fn apply(served: &TestServer, command: Command) {
 
 async fn start() -> (TestServer, Mesh) {
     let served = TestServer::start().await;
-    apply(&served, Command::RulesRaise(RULES_KNOWN)).await;
     let mut mesh = MeshClient::new(served.channel.clone());
     put(&mut mesh, json!({"Kind": "proxy-defaults", "Config": {"protocol": "http"}})).await;
     (served, mesh)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Check, Command, ConfigEntry, ConfigKind, Dialect, GovernanceChange, GovernanceUpdate, Guard, InstanceId,
-    InstanceKey, NewestAuditRecords, NewestEvents, RULES_KNOWN, ServiceSummaries, Ttl, WallTime,
+    InstanceKey, NewestAuditRecords, NewestEvents, ServiceSummaries, Ttl, WallTime,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
     stored::{ChainPart, ConfigChange, ConfigUpdate, ServiceSplit, ServiceSubset},
 };
@@ -44,7 +44,6 @@ pub(super) fn with_token<T>(message: T, token: &str) -> Request<T> {
 /// Server in a mode, with the tokens `admin`, described as "deploy-bot", and `reader`, for `photo` and nodes.
 pub(super) async fn governed(mode: Mode) -> TestServer {
     let served = TestServer::start().await;
-    apply(&served, Command::RulesRaise(RULES_KNOWN)).await;
     let rule = |access, resource, prefix: &'static str| Rule {
         resource,
         names: NamePattern::Prefix(prefix.into()),

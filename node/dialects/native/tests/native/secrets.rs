@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use spine_core::{
-    Command, Dialect, GovernanceChange, GovernanceUpdate, NodeName, Query, RULES_KNOWN, SealedKeys,
+    Command, Dialect, GovernanceChange, GovernanceUpdate, NodeName, Query, SealedKeys,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
 };
 use spine_native::{Settings, services};
@@ -35,7 +35,6 @@ fn keys(bytes: &[u8]) -> SealKeys {
 async fn start(seal_keys: SealKeys) -> (Arc<Local>, SecretsClient<Channel>) {
     let local = Local::new(NodeName::parse("n1").unwrap()).with_seal_keys(seal_keys);
     let local = Arc::new(local);
-    apply(&local, Command::RulesRaise(RULES_KNOWN)).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let serving = Server::builder()

@@ -76,9 +76,10 @@ impl TestServer {
             version: "0".into(),
             rules: RULES_KNOWN,
         }));
-        server.propose(Command::RulesRaise(RULES_KNOWN));
         let keys = server.local.seal_keys();
-        let seal = |id: &str, plain: &[u8]| Some(keys.seal_for_0_3(keys.newest().unwrap(), id, plain));
+        let seal = |id: &str, plain: &[u8]| {
+            Some(keys.seal(keys.newest().unwrap(), spine_registry::seal::Sealed::CaKey(id), plain))
+        };
         let root = ca::first_root("test", WallTime(0), seal);
         server.propose(Command::CaRootSet(root.unwrap()));
         server

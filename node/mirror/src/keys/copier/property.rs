@@ -522,7 +522,7 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
                 }
             }
             Step::Wait => world.now += 11 * 60_000,
-            Step::Copy | Step::Restart | Step::Backup | Step::BackupSpine => {}
+            Step::Copy | Step::Restart | Step::Backup => {}
         }
         drop(world);
         if matches!(step, Step::Copy | Step::Cutover { .. } | Step::Confirm) {

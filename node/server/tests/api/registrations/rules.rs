@@ -17,7 +17,7 @@ const REGISTER: &str = "/v1/agent/service/register";
 
 impl Site {
     async fn start() -> Self {
-        let site = Self::at_level(RULES_KNOWN).await;
+        let site = Self::empty().await;
         site.put("/v1/catalog/register", &json!({"Node": NODE, "Address": "192.0.2.1"})).await;
         site
     }

@@ -20,7 +20,7 @@ proptest! {
         held: bool,
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        for (api, site) in runtime.block_on(through_each_api(RULES_KNOWN, &node, &sample)) {
+        for (api, site) in runtime.block_on(through_each_api(&node, &sample)) {
             let endpoints = AllEndpoints.ask(&site.governed.local.hub().newest()).value;
             assert!(!endpoints.is_empty(), "{api}");
             for mut endpoint in endpoints {

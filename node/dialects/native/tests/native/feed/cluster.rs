@@ -7,8 +7,8 @@ use std::sync::{
 
 use spine_core::{
     Answer, Applied, Command, Dialect, Endpoint, Entry, EventsFrom, GovernanceChange, GovernanceUpdate,
-    NodeName, Query, RULES_KNOWN, Renewal, Renewed, Request, ServiceHealth, ServiceName, State, Time, Topic,
-    Ttl, WallTime,
+    NodeName, Query, Renewal, Renewed, Request, ServiceHealth, ServiceName, State, Time, Topic, Ttl,
+    WallTime,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
 };
 use spine_native::{Host, Settings, services};
@@ -52,14 +52,16 @@ pub(super) struct Server {
 
 impl Cluster {
     pub(super) fn new() -> Self {
-        let history = Arc::new(Mutex::new(History { state: State::new(), time: Time(0), cluster: 0 }));
+        let history = Arc::new(Mutex::new(History {
+            state: State::new().with_newest_rules(),
+            time: Time(0),
+            cluster: 0,
+        }));
         let servers = ["s1", "s2"].map(|name| {
             let local = Local::new(NodeName::parse(name).unwrap());
             Arc::new(Server { history: history.clone(), local, lags: false.into(), cluster: 0.into() })
         });
-        let cluster = Self { history, routes: servers[0].routes(), servers };
-        cluster.apply(Command::RulesRaise(RULES_KNOWN));
-        cluster
+        Self { history, routes: servers[0].routes(), servers }
     }
 
     /// Applies a command, which may be rejected.
@@ -179,7 +181,7 @@ impl Server {
 
     /// Answer that a read with this secret gets here.
     pub(super) fn answer(&self, service: &str, secret: &str) -> Result<Answer<Vec<Endpoint>>, Error> {
-        let credential = (!secret.is_empty()).then(|| Credential(secret.into()));
+        let credential = (!secret.is_empty()).then(|| Credential::Secret(secret.into()));
         let view = self.newest_view(&Context { credential, ..Context::new(Dialect::Native) });
         view.ask(&ServiceHealth(ServiceName::parse(service).unwrap()))
     }
@@ -260,7 +262,7 @@ impl Host for WithDns {
     }
 
     fn dns_access(&self) -> Option<DnsAccess> {
-        Some(DnsAccess { credential: Some(Credential(DNS_TOKEN.into())), only_passing: false })
+        Some(DnsAccess { credential: Some(Credential::Secret(DNS_TOKEN.into())), only_passing: false })
     }
 }
 
