@@ -7,6 +7,7 @@
 
 mod governed;
 mod secure;
+mod unfinalized;
 
 use std::{
     collections::BTreeSet,
