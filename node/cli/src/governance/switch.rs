@@ -49,7 +49,7 @@ pub(super) async fn check_servers(
     to: &AccessSettings,
 ) -> Result<(), Failure> {
     let servers = diagnoses(connection, client).await;
-    let stricter = servers.iter().map(|(_, server)| server).filter(|server| is_stricter(server, to));
+    let stricter = servers.iter().filter(|server| is_stricter(server, to));
     let stricter: Vec<_> =
         stricter.map(|server| format!("{} (--governance {})", server.name, server.least_mode)).collect();
     if stricter.is_empty() {
@@ -64,29 +64,34 @@ pub(super) async fn check_servers(
 /// Repeats the choice of the mode `writes` at an upgraded server, while others run release 0.7.0. Those accept the
 /// choice but don't record it, so the keys would close when the upgrade becomes final.
 pub(super) async fn record_choice_of_writes(connection: &Connection, client: &Client) -> Result<(), Failure> {
-    let servers = diagnoses(connection, client).await;
-    let is_upgraded = |server: &v1::DiagnoseResponse| server.rules_known >= Feature::PublicDiscovery.level();
-    let is_mixed = !servers.iter().all(|(_, server)| is_upgraded(server));
-    if let Some((member, _)) = servers.iter().find(|(_, server)| is_mixed && is_upgraded(server)) {
+    let (upgraded, older): (Vec<_>, Vec<_>) = client
+        .members
+        .list()
+        .await?
+        .into_iter()
+        .partition(|member| member.rules_known >= Feature::PublicDiscovery.level());
+    if older.is_empty() || upgraded.is_empty() {
+        return Ok(());
+    }
+    for member in &upgraded {
         let repeat = async {
             let upgraded = connection.client_for_member(client, &member.grpc_address)?;
             upgraded.governance.set_mode(GovernanceMode::Writes, false).await
         };
-        if repeat.await.is_err() {
-            return Err(Failure::Other(format!(
-                "the choice may not outlast the upgrade; repeat this command on the server {}",
-                member.name
-            )));
+        if repeat.await.is_ok() {
+            return Ok(());
         }
     }
-    Ok(())
+    Err(Failure::Other(format!(
+        "the choice may not outlast the upgrade; repeat this command on the server {}",
+        upgraded[0].name
+    )))
 }
 
 /// Diagnoses of the members that answer.
-async fn diagnoses(connection: &Connection, client: &Client) -> Vec<(v1::Member, v1::DiagnoseResponse)> {
+async fn diagnoses(connection: &Connection, client: &Client) -> Vec<v1::DiagnoseResponse> {
     let ask = async |member: v1::Member| {
-        let answer = connection.member(client, &member.name, &member.grpc_address).diagnose().await;
-        Some((member, answer.ok()?))
+        connection.member(client, &member.name, &member.grpc_address).diagnose().await.ok()
     };
     let members = client.members.list().await.unwrap_or_default();
     join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect()

@@ -312,7 +312,6 @@ options! {
     #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR", help_heading = SERVICES)]
     pub config_dir: Option<PathBuf>,
 
-
     /// Time to live of an instance without checks whose service repeats its registration as a heartbeat. It
     /// applies once a registration is repeated within this time; other instances never expire [default: dev
     /// 30s, serve off]
