@@ -45,12 +45,12 @@ impl Token {
 
     /// Token of a client's request.
     pub(super) fn of(uri: &http::Uri, headers: &http::HeaderMap) -> Option<Self> {
-        spine_consul::credential_of(uri, headers).map(|credential| Self(credential.0))
+        spine_consul::credential_of(uri, headers).map(|credential| Self(credential.into_secret()))
     }
 
     /// Token of a client's gRPC call.
     pub(super) fn of_call(headers: &http::HeaderMap) -> Option<Self> {
-        spine_registry::bearer::credential_of(headers).map(|credential| Self(credential.0))
+        spine_registry::bearer::credential_of(headers).map(|credential| Self(credential.into_secret()))
     }
 
     /// Value of `authorization` in a gRPC call.

@@ -90,7 +90,7 @@ fn importer(state: &State, cx: &Context) -> Result<(Arc<str>, Vec<Arc<str>>), Er
     let token = cx
         .credential
         .as_ref()
-        .and_then(|secret| state.governance().token_with_secret(&hash_secret(&secret.0)));
+        .and_then(|secret| state.governance().token_with_secret(&hash_secret(secret.secret())));
     let identity = token.and_then(|token| state.identities().with_token(&token.accessor));
     let cluster = identity.filter(|identity| identity.role == IdentityRole::Cluster).ok_or_else(|| {
         Error::Unsafe(

@@ -245,7 +245,7 @@ impl AccessControl {
     /// Fetches what this server needs to verify a credential. Whoever takes a request calls this before the
     /// request is authorized, because the authorizer doesn't wait.
     pub async fn prepare(&self, state: &State, credential: Option<&Credential>) {
-        if let (Some(Credential(text)), Some(identities)) = (credential, self.identities())
+        if let (Some(Credential::Secret(text)), Some(identities)) = (credential, self.identities())
             && (self.settings(state).mode != Mode::Open || state.governance().has_server_identity())
         {
             identities.prepare(state.governance(), text).await;
@@ -274,7 +274,8 @@ impl AccessControl {
 
     /// True if this server accepts a credential of another system, such as a JWT. A server that refuses it
     /// may lack the newest keys of its issuer.
-    pub fn accepts_identity(&self, state: &State, Credential(text): &Credential) -> bool {
+    pub fn accepts_identity(&self, state: &State, credential: &Credential) -> bool {
+        let text = credential.secret();
         let identities = self.identities().filter(|_| text.contains('.'));
         identities.is_some_and(|identities| identities.identify(state.governance(), text).is_ok())
     }

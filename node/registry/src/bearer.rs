@@ -10,5 +10,5 @@ pub fn credential_of(headers: &http::HeaderMap) -> Option<Credential> {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
         Some(_) => return None,
     };
-    (!token.is_empty()).then(|| Credential(token.into()))
+    (!token.is_empty()).then(|| Credential::Secret(token.into()))
 }

@@ -80,7 +80,7 @@ impl Subscription {
     pub async fn prepare(&self, registry: &dyn Registry) {
         if let Some(credential) = &self.cx.credential {
             let state = registry.hub().newest();
-            registry.access().begin_to_prepare(&state, &credential.0);
+            registry.access().begin_to_prepare(&state, credential.secret());
             registry.access().prepare(&state, Some(credential)).await;
         }
     }

@@ -35,7 +35,6 @@
 pub mod access;
 #[cfg(feature = "dialects")]
 pub mod bearer;
-pub mod caller;
 #[cfg(feature = "dialects")]
 pub mod client_address;
 #[cfg(feature = "dialects")]

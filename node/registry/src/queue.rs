@@ -52,7 +52,7 @@ use spine_core::{
 use tokio::{task::JoinHandle, time::Instant};
 
 use crate::{
-    cut_off, limits,
+    limits,
     read::Read,
     registry::{Context, Error, Registry},
     view::View,
@@ -438,11 +438,11 @@ impl PlaceAttempt {
     /// Starts the release in a task. There is at most one for each call that waited.
     fn leaving(&self) -> JoinHandle<Result<(), Error>> {
         let registry = self.registry.clone();
-        let cx = self.cx.with_default_deadline();
+        // Only this server knows of the release, so it waits for a leader as long as it may.
+        let cx = Context { fails_fast: false, ..self.cx.with_default_deadline() };
         let (queue, lease, place) = (self.queue.clone(), self.lease, self.place.clone());
         let touched = PlaceSelector::Touched(place.row.mod_revision);
-        // Only this server knows of the release, so it waits for a leader as long as it may.
-        tokio::spawn(cut_off::patiently(async move {
+        tokio::spawn(async move {
             let left = match queue.leave(&registry, &cx, lease, touched).await {
                 // The credential has ended during the wait. The server takes back what it wrote for this call.
                 Err(Error::Refused(Rejection::Forbidden(_))) => {
@@ -457,7 +457,7 @@ impl PlaceAttempt {
                 return Err(place_may_remain(&"another call has written it"));
             }
             Ok(())
-        }))
+        })
     }
 }
 

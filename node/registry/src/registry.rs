@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use spine_core::{
     Applied, Command, Dialect, Index, NameError, NodeName, Outcome, Rejection, Renewal, Renewed, RequestId,
     State, Time, WallTime,
+    access::UserLogin,
     access::{Access, Need, Resource},
 };
 use tokio::{sync::watch, time::Instant};
@@ -134,6 +135,9 @@ pub struct Context {
     /// Request number for the only command that this call proposes. A command that is proposed again under
     /// the same number isn't applied again.
     pub request: Option<RequestId>,
+    /// True if the request [fails early](crate::cut_off) at a server that is cut off, because its client would try
+    /// another one.
+    pub fails_fast: bool,
 }
 
 impl Context {
@@ -146,6 +150,7 @@ impl Context {
             deadline: Instant::now() + crate::limits::REQUEST_DEADLINE,
             consistency: Consistency::default(),
             request: None,
+            fails_fast: false,
         }
     }
 
@@ -157,9 +162,29 @@ impl Context {
     }
 }
 
-/// Secret from a request. Its `Debug` output doesn't contain it.
+/// Proof of who has sent a request. Its `Debug` output doesn't contain it.
 #[derive(Clone)]
-pub struct Credential(pub Arc<str>);
+pub enum Credential {
+    /// Text that the client has presented: a token, a grant or a JWT. The authorizer checks it.
+    Secret(Arc<str>),
+    /// User of etcd's API whose token or certificate a server has verified.
+    User(UserLogin),
+}
+
+impl Credential {
+    /// Text that the client has presented. Empty for a user.
+    pub fn secret(&self) -> &str {
+        match self {
+            Self::Secret(text) => text,
+            Self::User(_) => "",
+        }
+    }
+
+    /// The same, without a copy.
+    pub fn into_secret(self) -> Arc<str> {
+        if let Self::Secret(text) = self { text } else { Arc::default() }
+    }
+}
 
 impl std::fmt::Debug for Credential {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -50,6 +50,7 @@ use spine_core::{
 use spine_registry::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, Role,
     access::{AccessControl, Write},
+    cut_off,
     hub::Hub,
     seal::{MemberSealKeys, SealKeys},
 };
@@ -332,6 +333,25 @@ impl NodeRegistry {
         })
     }
 
+    /// This registry, for a request that ends when it is cut off.
+    fn watched(&self, fails_fast: bool) -> Option<&dyn Registry> {
+        fails_fast.then_some(self)
+    }
+
+    /// Waits until everything is applied that was acknowledged before this call.
+    async fn catch_up(&self, cx: &Context) -> Result<(), Error> {
+        self.prepare_read(cx).await;
+        let began = Instant::now();
+        let index = timeout_at(cx.deadline, self.read_index()).await.unwrap_or(Err(Error::NoLeader));
+        self.metrics.raft(RaftEvent::ReadIndex(index.is_ok().then(|| began.elapsed())));
+        let (index, mut applied) = (index?, self.consensus.applied());
+        match timeout_at(cx.deadline, applied.wait_for(|applied| applied.serves(index))).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(Error::ShuttingDown),
+            Err(_) => Err(Error::Deadline("applying committed entries".into())),
+        }
+    }
+
     /// Log index that must be applied for a linearizable read. Retries while no leader is known.
     async fn read_index(&self) -> Result<u64, Error> {
         let began = Instant::now();
@@ -382,10 +402,11 @@ struct PendingAnswer<A> {
 }
 
 impl<A> PendingAnswer<A> {
-    async fn answer(self) -> Result<A, Error> {
+    /// Waits for the answer. The request is withdrawn if the `watched` server is cut off before it is proposed.
+    async fn answer(self, watched: Option<&dyn Registry>) -> Result<A, Error> {
         let AnswerReceiver { answer, stage } = self.waiting;
-        let answer = spine_registry::cut_off::unless_withdrawn(answer, || stage.withdraw());
-        match timeout_at(self.deadline, answer).await {
+        let answer = async { Ok(timeout_at(self.deadline, answer).await) };
+        match cut_off::unless_withdrawn(watched, answer, || stage.withdraw()).await? {
             Ok(Ok(answer)) => answer,
             // The request was not proposed, and won't be.
             _ if stage.withdraw() => Err(Error::NoLeader),
@@ -428,6 +449,10 @@ impl Registry for NodeRegistry {
         let began = self.clock.monotonic();
         let result = async {
             self.check_lowering(&command)?;
+            // Another server wouldn't accept an invalid command either. But this one's state may be outdated.
+            cut_off::admit(self, cx)
+                .await
+                .or_else(|error| command.check_sent().map_err(Error::from).and(Err(error)))?;
             // The leader checks the command again. Here an invalid one costs no call, and needs no leader.
             self.hub.newest().check_proposal(&command)?;
             self.prepare(cx).await;
@@ -447,6 +472,7 @@ impl Registry for NodeRegistry {
     async fn renew(&self, cx: &Context, renewal: Renewal) -> Result<Renewed, Error> {
         let began = self.clock.monotonic();
         let result = async {
+            cut_off::admit(self, cx).await?;
             self.prepare(cx).await;
             self.check_own_mode(cx, Write::Renewal(&renewal)).await?;
             self.submit_renewal(cx, renewal).await
@@ -457,29 +483,18 @@ impl Registry for NodeRegistry {
     }
 
     async fn view(&self, cx: &Context) -> Result<Arc<State>, Error> {
-        if cx.consistency == Consistency::Stale && !self.caught_up.load(Ordering::Acquire) {
-            // What was read before a restart may not be there yet.
-            return Err(Error::NoLeader);
-        }
-        self.prepare_read(cx).await;
         match cx.consistency {
-            Consistency::Stale => Ok(self.hub.newest()),
+            // What was read before a restart may not be there yet.
+            Consistency::Stale if !self.caught_up.load(Ordering::Acquire) => return Err(Error::NoLeader),
+            Consistency::Stale => self.prepare_read(cx).await,
             Consistency::Linearizable => {
-                let late = |what: &str| Error::Deadline(what.into());
-                let began = Instant::now();
-                let index = timeout_at(cx.deadline, self.read_index()).await.unwrap_or(Err(Error::NoLeader));
-                self.metrics.raft(RaftEvent::ReadIndex(index.is_ok().then(|| began.elapsed())));
-                let index = index?;
-                let mut applied = self.consensus.applied();
-                let reached =
-                    timeout_at(cx.deadline, applied.wait_for(|applied| applied.serves(index))).await;
-                match reached {
-                    Ok(Ok(_)) => Ok(self.hub.newest()),
-                    Ok(Err(_)) => Err(Error::ShuttingDown),
-                    Err(_) => Err(late("applying committed entries")),
-                }
+                cut_off::admit(self, cx).await?;
+                // Pinned here, so that this future doesn't hold it twice.
+                let caught_up = std::pin::pin!(self.catch_up(cx));
+                cut_off::unless_withdrawn(self.watched(cx.fails_fast), caught_up, || true).await?;
             }
         }
+        Ok(self.hub.newest())
     }
 
     fn hub(&self) -> &Hub {
@@ -570,6 +585,8 @@ impl Registry for NodeRegistry {
     }
 
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error> {
+        // No other server can stand in, and a transfer of leadership is the remedy for a leader that isn't ready.
+        let cx = &Context { fails_fast: false, ..cx.clone() };
         self.check_administrator(cx, &command).await?;
         self.record_operation(cx, &command).await?;
         match command {

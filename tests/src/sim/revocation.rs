@@ -188,8 +188,10 @@ fn policy(round: u64, rule: Option<Rule>) -> Policy {
 }
 
 async fn change(registry: &dyn Registry, change: GovernanceChange) -> Result<(), String> {
-    let cx =
-        Context { credential: Some(Credential(MANAGEMENT_SECRET.into())), ..Context::new(Dialect::Native) };
+    let cx = Context {
+        credential: Some(Credential::Secret(MANAGEMENT_SECRET.into())),
+        ..Context::new(Dialect::Native)
+    };
     let update = GovernanceUpdate::always(change);
     let applied = registry.propose(&cx, Command::Governance(Box::new(update))).await;
     let applied = applied.map_err(|error| error.to_string())?;

@@ -203,7 +203,7 @@ pub(super) fn credential(params: &Params, headers: &HeaderMap) -> Option<Credent
 }
 
 fn as_credential(token: &str) -> Option<Credential> {
-    (token != NO_SECRET).then(|| Credential(token.into()))
+    (token != NO_SECRET).then(|| Credential::Secret(token.into()))
 }
 
 /// Token of a request. If there are several, the first of query parameter, `X-Consul-Token` and
@@ -227,7 +227,7 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).parse().expect("a name"), (*value).parse().expect("a value")))
             .collect();
-        credential(&Params::parse(query), &headers).map(|Credential(token)| token.to_string())
+        credential(&Params::parse(query), &headers).map(|token| token.secret().to_owned())
     }
 
     #[test]

@@ -155,7 +155,7 @@ impl Script {
         let Some(host) = args.take_key("host") else {
             return Ok(shown(&self.dns.answer(&message, transport)));
         };
-        let credential = args.take_key("token").map(|token| Credential(token.into()));
+        let credential = args.take_key("token").map(|token| Credential::Secret(token.into()));
         let host = AskingHost { node: NodeName::parse(host)?, credential };
         Ok(shown(&self.runtime.block_on(self.dns.clone().answer_host(&message, transport, host))))
     }
@@ -173,7 +173,7 @@ impl Script {
                     let ttl = ("*".to_owned(), Duration::from_secs(value.parse()?));
                     settings.service_ttls = ServiceTtls::from_iter([ttl]);
                 }
-                "token" => settings.credential = Some(Credential(value.into())),
+                "token" => settings.credential = Some(Credential::Secret(value.into())),
                 _ => return Err(format!("unknown setting {name}").into()),
             }
         }

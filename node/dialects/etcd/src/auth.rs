@@ -17,7 +17,7 @@ use spine_core::{
     access::{AuthChange, Governance, GovernanceRow, Mode, User, UserLogin},
 };
 use spine_etcd_proto::etcdserverpb as pb;
-use spine_registry::{Context, access::check_protection, caller::Caller};
+use spine_registry::{Context, access::check_protection, registry::Credential};
 
 pub(crate) use self::tokens::identify;
 pub use self::tokens::{TokenSettings, token_of};
@@ -48,8 +48,8 @@ async fn change(call: &Call, change: AuthChange) -> Result<Option<pb::ResponseHe
 async fn tables(call: &Call, is_own: impl FnOnce(&User) -> bool) -> Result<Governance> {
     let view = call.consistent_view().await?;
     let tables = call.api.own(&GovernanceTables);
-    if let Caller::VerifiedUser(login) = call.cx.caller()
-        && tables.login(&login).is_ok()
+    if let Some(Credential::User(login)) = &call.cx.credential
+        && tables.login(login).is_ok()
         && tables.users().get(&login.user).is_some_and(|user| is_own(&user.content))
     {
         return Ok(tables);

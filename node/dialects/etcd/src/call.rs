@@ -15,7 +15,6 @@ use spine_etcd_proto::etcdserverpb::ResponseHeader;
 use spine_registry::{
     Consistency, Context, Error, Read, Registry, View,
     access::{Demand, precheck},
-    caller::Caller,
     fair::Client,
     memory::{Budget, HeldState},
     registry::Credential,
@@ -161,11 +160,6 @@ impl Call {
         let mut cx = Context::new(Dialect::Etcd);
         cx.peer.clone_from(&connection.address);
         Ok(Self { api, cx, token: token_of(headers), method, encoding, needs_leader })
-    }
-
-    /// Caller whose token isn't accepted as that of a user. The authorizer decides about it.
-    pub(crate) fn unverified_caller(&self) -> Caller {
-        self.token.clone().map_or(Caller::Anonymous, Caller::Secret)
     }
 
     /// Refuses a call that needs a leader on a server that is cut off. During an election or a transfer of

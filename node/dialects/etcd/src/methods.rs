@@ -239,13 +239,12 @@ impl MethodId {
                 call.require_voter()?;
             }
             if *served != Served::Anonymous {
-                let caller = match auth::identify(&call, headers, connection).await {
-                    Ok(caller) => caller,
+                call.cx.credential = match auth::identify(&call, headers, connection).await {
+                    Ok(credential) => credential,
                     // The stream begins all the same, and its first request is refused.
-                    Err(_) if *shape == Shape::Bidirectional => call.unverified_caller(),
+                    Err(_) if *shape == Shape::Bidirectional => call.token.clone(),
                     Err(error) => return Err(error),
                 };
-                call.cx.set_caller(caller);
             }
             if *shape != Shape::Unary {
                 counted.cx = Some(call.cx.clone());

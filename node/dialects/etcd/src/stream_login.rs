@@ -27,14 +27,14 @@ impl StreamLogin {
         self.call.cx = self.call.cx.with_default_deadline();
         let second = Some(self.call.newest().wall().0 / 1_000);
         if self.verified_in != second
-            && let Some(Ok(token)) = self.call.token.as_ref().map(|token| HeaderValue::from_str(&token.0))
+            && let Some(Ok(token)) =
+                self.call.token.as_ref().map(|token| HeaderValue::from_str(token.secret()))
         {
             let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, token)]);
             let identified = auth::identify(&self.call, &headers, &ClientConnection::default()).await;
             // A JWT from before a change of users or roles counts as unknown, as at the beginning of a
             // stream.
-            let caller = identified.unwrap_or_else(|_| self.call.unverified_caller());
-            self.call.cx.set_caller(caller);
+            self.call.cx.credential = identified.unwrap_or_else(|_| self.call.token.clone());
             self.verified_in = second;
         }
         self.call.cx.clone()

@@ -64,6 +64,7 @@ async fn follow(State(FeedApi { registry, host, dialect }): State<FeedApi>, requ
     let cx = Context {
         credential: credential_of(request.headers()),
         peer: peer.map(|address| address.to_string().into()),
+        fails_fast: true,
         ..Context::new(dialect)
     };
     let client = Client::of(&*registry, &cx);

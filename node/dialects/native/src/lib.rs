@@ -57,7 +57,6 @@ use spine_core::{Applied, Command, Dialect, Index, NodeName, Outcome, Query, Rej
 use spine_proto::v1;
 pub use spine_registry::bearer::credential_of;
 use spine_registry::{
-    cut_off::FailFast,
     draw::LeaseIdGenerator,
     grpc_status as status,
     mesh::{ConfigDecoder, ca::Leaves},
@@ -167,7 +166,7 @@ impl NativeService {
     pub fn new(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Self {
         let api = Api {
             name: registry.status().name,
-            registry: Arc::new(FailFast(registry)),
+            registry,
             settings: Arc::new(settings),
             draw: Arc::default(),
             leaves: Arc::default(),
@@ -237,6 +236,7 @@ fn context_within<T>(request: &Request<T>, deadline: Duration, deadline_max: Dur
         credential: credential(metadata),
         peer: request.remote_addr().map(|address| address.to_string().into()),
         deadline: Instant::now() + budget,
+        fails_fast: true,
         ..Context::new(Dialect::Native)
     }
 }

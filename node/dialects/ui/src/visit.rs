@@ -214,7 +214,7 @@ impl Visit {
 
     /// View of the holder of another credential. An empty one is none.
     pub(super) fn view_of(&self, credential: &str) -> View {
-        let credential = (!credential.is_empty()).then(|| Credential(credential.into()));
+        let credential = (!credential.is_empty()).then(|| Credential::Secret(credential.into()));
         self.site.registry.newest_view(&Context { credential, ..self.context() })
     }
 
@@ -244,9 +244,10 @@ fn cookie_name(status: &NodeStatus) -> String {
 
 fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
     if proxied::prefix(headers).is_some() {
-        return text(headers, proxied::CREDENTIAL_HEADER.as_str()).map(|text| Credential(text.into()));
+        return text(headers, proxied::CREDENTIAL_HEADER.as_str())
+            .map(|text| Credential::Secret(text.into()));
     }
-    Some(Credential(cookie_value(headers, &cookie_name(status))?.into()))
+    Some(Credential::Secret(cookie_value(headers, &cookie_name(status))?.into()))
 }
 
 /// Decoded value of a cookie. HTTP/2 has a header for each.

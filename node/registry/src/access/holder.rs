@@ -17,7 +17,7 @@ use spine_grant::{Contents, Grant, GrantCache};
 use super::{
     ExternalIdentities, Sender, WallClock, hash_secret, principals::Principals, used::UsedCredentials,
 };
-use crate::{caller::Caller, registry::Credential};
+use crate::registry::Credential;
 
 /// Least length of a grant's text. A key, its secret and a signature alone have 128 bytes, which is more in
 /// base64. Tokens of Consul have 36 characters.
@@ -63,26 +63,28 @@ impl Holders {
         let governance = state.governance();
         let find = |credential| self.principals.find(governance, credential, &self.datacenter);
         let without_grant = |principal| Holder { principal, grant: None };
-        let text = match Caller::decode(sender.credential, sender.dialect) {
-            Caller::Anonymous => return find(StoredCredential::Anonymous).map(without_grant),
-            Caller::VerifiedUser(login) => return find(StoredCredential::User(login)).map(without_grant),
-            Caller::Secret(Credential(text)) => text,
+        let text = match sender.credential {
+            None => return find(StoredCredential::Anonymous).map(without_grant),
+            Some(Credential::User(login)) => {
+                return find(StoredCredential::User(login.clone())).map(without_grant);
+            }
+            Some(Credential::Secret(text)) => text,
         };
         self.lookups.fetch_add(1, Ordering::Relaxed);
-        let hash = hash_secret(&text);
+        let hash = hash_secret(text);
         match find(StoredCredential::Token(hash)) {
             // The parts of a JWT are separated by dots, which neither tokens nor grants contain.
             Err(Reason::UnknownCredential) if text.contains('.') => {
                 let identities = self.identities.get().ok_or(Reason::UnknownCredential)?;
-                identities.identify(governance, &text).map(without_grant)
+                identities.identify(governance, text).map(without_grant)
             }
             Err(Reason::UnknownCredential) if text.len() >= GRANT_TEXT_BYTES_MIN => {
-                let grant = self.grants.verify_hashed(&text, || hash.0, governance)?;
+                let grant = self.grants.verify_hashed(text, || hash.0, governance)?;
                 check_conditions(&grant, sender)?;
                 let life = || {
                     (
                         grant.issued,
-                        Contents::read(&text).ok().and_then(|it| it.blocks.first()?.restrictions.expires),
+                        Contents::read(text).ok().and_then(|it| it.blocks.first()?.restrictions.expires),
                     )
                 };
                 self.used.record(&grant.principal, sender.peer, (self.wall)(), life);

@@ -156,7 +156,7 @@ impl Follower {
         let Subscription { selector, cx, form, dns, resume } = subscription;
         let feed = self.publisher.feed.clone();
         let texts = [
-            cx.credential.as_ref().map(|credential| &*credential.0),
+            cx.credential.as_ref().map(crate::registry::Credential::secret),
             dns.as_ref().map(|scope| scope.host.as_str()),
             dns.as_ref().and_then(|scope| scope.tag.as_deref()),
             Some(&*resume.cluster_id),

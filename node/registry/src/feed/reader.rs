@@ -86,7 +86,7 @@ impl Rights {
         source: &DnsSource,
     ) -> bool {
         let secret =
-            |settings: &DnsAccess| settings.credential.as_ref().map(|credential| credential.0.clone());
+            |settings: &DnsAccess| settings.credential.clone().map(crate::registry::Credential::into_secret);
         self.revision == published.revision()
             && self.expires.is_none_or(|at| access.wall() < at)
             && self

@@ -116,7 +116,7 @@ pub fn is_persons(registry: &dyn Registry, cx: &Context) -> bool {
     let token = cx
         .credential
         .as_ref()
-        .and_then(|secret| tables.token_with_secret(&crate::access::hash_secret(&secret.0)));
+        .and_then(|secret| tables.token_with_secret(&crate::access::hash_secret(secret.secret())));
     let method = token.and_then(|token| tables.auth_methods().get(&token.origin.as_ref()?.method));
     method.is_some_and(|method| method.content.kind == AuthMethodKind::Oidc)
 }

@@ -113,7 +113,7 @@ pub(super) async fn issue(
 /// Ends the login whose token a request presents.
 pub async fn log_out(registry: &dyn Registry, cx: &Context) -> Result<(), LoginFailure> {
     let secret = cx.credential.as_ref().ok_or(LoginFailure::NoToken)?;
-    let secret = hash_secret(&secret.0);
+    let secret = hash_secret(secret.secret());
     let found = registry.read(cx, &TokenBySecret(secret), None).await?.value;
     if found.ok_or(LoginFailure::NoToken)?.token.content.origin.is_none() {
         return Err(LoginFailure::NoLogin);

@@ -177,7 +177,7 @@ pub(super) fn removal(
     tables: &Governance,
     accessor: &str,
 ) -> Result<GovernanceChange, ObjectError> {
-    let own = hash_secret(store.cx.credential.as_ref().map_or("", |credential| &credential.0));
+    let own = hash_secret(store.cx.credential.as_ref().map_or("", crate::registry::Credential::secret));
     let text = if accessor == ANONYMOUS {
         "Delete operation not permitted on the anonymous token"
     } else if builtin::token(tables, accessor).is_some_and(|row| row.content.secret == own) {

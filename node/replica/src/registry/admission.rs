@@ -388,7 +388,7 @@ mod tests {
             _: Option<RequestId>,
             _: &State,
         ) -> Result<Authorization, Rejection> {
-            let Some(Credential(name)) = &requester.credential else {
+            let Some(Credential::Secret(name)) = &requester.credential else {
                 return Err(Rejection::Invalid("no credential".into()));
             };
             let mut authorization = Authorization::from(requester.author());
@@ -417,7 +417,7 @@ mod tests {
         let deadline = Instant::now() + Duration::from_secs(10);
         let envelope = Envelope {
             requester: Requester {
-                credential: credential.map(|name| Credential(name.into())),
+                credential: credential.map(|name| Credential::Secret(name.into())),
                 ..Requester::default()
             },
             content_bytes,
@@ -460,7 +460,7 @@ mod tests {
             assert_eq!(&*admitted[0].content.authorization.author.principal, "ann");
             for (answer, refusal) in answers {
                 let Some(refusal) = refusal else { continue };
-                match answer.answer().await {
+                match answer.answer(None).await {
                     Err(Error::Refused(rejection)) => {
                         assert!(rejection.to_string().contains(refusal), "{rejection}");
                     }
@@ -592,6 +592,6 @@ mod tests {
         let admitted = admission().admit(vec![refused, allowed], &State::new(), &mut VecDeque::new());
         assert_eq!(admitted.len(), 1);
         assert_eq!(&*admitted[0].content.authorization.author.principal, "ann");
-        assert!(matches!(answer.answer().await, Err(Error::Refused(_))));
+        assert!(matches!(answer.answer(None).await, Err(Error::Refused(_))));
     }
 }

@@ -82,7 +82,7 @@ impl NodeRegistry {
         let mut answers = Vec::with_capacity(submitted.len());
         for submitted in submitted {
             let answer = match submitted {
-                Ok(submitted) => submitted.answer().await,
+                Ok(submitted) => submitted.answer(None).await,
                 Err(error) => Err(error),
             };
             answered(answers.len(), answer.as_ref().ok());

@@ -93,16 +93,17 @@ impl NodeRegistry {
     where
         PendingRequest: From<Pending<Q, A>>,
     {
+        let watched = self.watched(envelope.requester.fails_fast);
         let credential = envelope.requester.credential.clone();
         let accepted_here =
             |credential: &Credential| self.access.accepts_identity(&self.hub().newest(), credential);
         let Some(credential) = credential.filter(accepted_here) else {
-            return self.submit(content, envelope)?.answer().await;
+            return self.submit(content, envelope)?.answer(watched).await;
         };
         let last = envelope.deadline.min(Instant::now() + KEYS_WITHIN);
         let mut pause = KEYS_AGAIN_AFTER;
         loop {
-            let answer = self.submit(content.clone(), envelope.clone())?.answer().await;
+            let answer = self.submit(content.clone(), envelope.clone())?.answer(watched).await;
             let may_lack_keys = answer.as_ref().is_err_and(is_about_keys);
             if !may_lack_keys || Instant::now() + pause >= last || !accepted_here(&credential) {
                 return answer;

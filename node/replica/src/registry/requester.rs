@@ -1,8 +1,14 @@
 //! Client that sent a request. Its own server knows it, and tells the leader.
+//!
+//! The message has one text for the credential. A verified user is written there as `"\n{auth revision}\n{name}"`. No
+//! client's text can become a user: it loses its leading line breaks, and only a request through etcd's API has users.
 
 use std::sync::Arc;
 
-use spine_core::{Dialect, Rejection, access::RequestAuthor};
+use spine_core::{
+    Dialect, Rejection,
+    access::{RequestAuthor, UserLogin},
+};
 use spine_proto::internal::v1 as proto;
 use spine_registry::{Context, registry::Credential};
 
@@ -11,7 +17,7 @@ use crate::trace::SpanContext;
 /// Client that sent a request. Its `Debug` output doesn't contain the credential.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Requester {
-    /// Secret that the client presented.
+    /// Credential of the client.
     pub(super) credential: Option<Credential>,
     /// Network address of the client.
     pub(super) address: Option<Arc<str>>,
@@ -19,6 +25,8 @@ pub(super) struct Requester {
     pub(super) dialect: Dialect,
     /// Span of the write on the client's server, if the request is traced.
     pub(super) trace: Option<SpanContext>,
+    /// As in the [`Context`]. The leader isn't told.
+    pub(super) fails_fast: bool,
 }
 
 impl Requester {
@@ -29,7 +37,10 @@ impl Requester {
 
     /// Size in a message to the leader, in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        let credential = self.credential.as_ref().map_or(0, |Credential(secret)| secret.len());
+        let credential = self.credential.as_ref().map_or(0, |credential| match credential {
+            Credential::Secret(text) => text.len(),
+            Credential::User(_) => encode(credential, self.dialect).len(),
+        });
         let address = self.address.as_ref().map_or(0, |address| address.len());
         let trace = self.trace.map_or(0, |span| span.to_string().len());
         (credential + address + trace) as u64 + MESSAGE_OVERHEAD
@@ -41,7 +52,13 @@ const MESSAGE_OVERHEAD: u64 = 16;
 
 impl From<&Context> for Requester {
     fn from(cx: &Context) -> Self {
-        Self { credential: cx.credential.clone(), address: cx.peer.clone(), dialect: cx.dialect, trace: None }
+        Self {
+            credential: cx.credential.clone(),
+            address: cx.peer.clone(),
+            dialect: cx.dialect,
+            trace: None,
+            fails_fast: cx.fails_fast,
+        }
     }
 }
 
@@ -54,9 +71,8 @@ impl From<&Requester> for proto::Requester {
             Dialect::Etcd => proto::Dialect::Etcd,
             Dialect::Probe => proto::Dialect::Probe,
         };
-        let credential = requester.credential.as_ref();
         Self {
-            credential: credential.map(|Credential(secret)| secret.to_string()),
+            credential: requester.credential.as_ref().map(|credential| encode(credential, requester.dialect)),
             address: requester.address.as_deref().map(str::to_owned),
             dialect: dialect.into(),
             trace: requester.trace.map(|span| span.to_string()),
@@ -80,11 +96,33 @@ impl TryFrom<proto::Requester> for Requester {
             }
         };
         Ok(Self {
-            credential: requester.credential.map(|secret| Credential(secret.into())),
+            credential: requester.credential.map(|text| decode(&text, dialect)),
             address: requester.address.map(Into::into),
             dialect,
             trace: requester.trace.and_then(|header| Some(SpanContext::parse(&header)?.0)),
+            fails_fast: false,
         })
+    }
+}
+
+fn encode(credential: &Credential, dialect: Dialect) -> String {
+    match credential {
+        Credential::Secret(text) if dialect == Dialect::Etcd => text.trim_start_matches('\n').to_owned(),
+        Credential::Secret(text) => text.to_string(),
+        Credential::User(login) => {
+            format!("\n{}\n{}", login.verified_at.map_or_default(|at| at.to_string()), login.user)
+        }
+    }
+}
+
+fn decode(text: &str, dialect: Dialect) -> Credential {
+    let user =
+        text.strip_prefix('\n').filter(|_| dialect == Dialect::Etcd).and_then(|text| text.split_once('\n'));
+    match user {
+        Some((verified_at, user)) => {
+            Credential::User(UserLogin { user: user.into(), verified_at: verified_at.parse().ok() })
+        }
+        None => Credential::Secret(text.into()),
     }
 }
 
@@ -95,9 +133,31 @@ mod tests {
     fn requester(dialect: Dialect) -> Requester {
         Requester {
             trace: None,
-            credential: Some(Credential("s3cret".into())),
+            credential: Some(Credential::Secret("s3cret".into())),
             address: Some("10.0.0.7:4711".into()),
             dialect,
+            fails_fast: false,
+        }
+    }
+
+    #[test]
+    fn a_user_is_encoded_as_in_release_0_7_and_counts_only_in_the_api_of_etcd() {
+        for (verified_at, text) in [(Some(7), "\n7\na\nb"), (None, "\n\na\nb")] {
+            let login = UserLogin { user: "a\nb".into(), verified_at };
+            assert_eq!(encode(&Credential::User(login.clone()), Dialect::Etcd), text);
+            assert!(matches!(decode(text, Dialect::Etcd), Credential::User(decoded) if decoded == login));
+            for dialect in [Dialect::Consul, Dialect::Native] {
+                assert!(matches!(decode(text, dialect), Credential::Secret(_)));
+            }
+        }
+    }
+
+    #[test]
+    fn no_secret_becomes_a_user() {
+        for text in ["\n\nroot", "\n7\nroot", "\n\n\nroot", "7\nroot", "\n"] {
+            let sent = encode(&Credential::Secret(text.into()), Dialect::Etcd);
+            assert_eq!(encode(&Credential::Secret(text.into()), Dialect::Consul), text);
+            assert!(matches!(decode(&sent, Dialect::Etcd), Credential::Secret(_)), "{text:?}");
         }
     }
 
@@ -108,7 +168,7 @@ mod tests {
             let sent = proto::Requester::from(&requester(dialect));
             let received = Requester::try_from(sent).unwrap();
             assert_eq!(received.author(), requester(dialect).author());
-            assert_eq!(&*received.credential.unwrap().0, "s3cret");
+            assert_eq!(received.credential.unwrap().secret(), "s3cret");
         }
         let unknown = proto::Requester { dialect: 99, ..proto::Requester::default() };
         assert!(matches!(Requester::try_from(unknown), Err(Rejection::Invalid(_))));

@@ -47,7 +47,10 @@ pub(crate) fn now() -> WallTime {
 
 /// Context of a client with a token, or without one.
 pub(crate) fn client(secret: Option<&str>) -> Context {
-    Context { credential: secret.map(|secret| Credential(secret.into())), ..Context::new(Dialect::Native) }
+    Context {
+        credential: secret.map(|secret| Credential::Secret(secret.into())),
+        ..Context::new(Dialect::Native)
+    }
 }
 
 pub(crate) fn governed(mode: Mode) -> ConfiguredGovernance {

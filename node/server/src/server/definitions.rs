@@ -176,7 +176,7 @@ impl ServerNode {
         let tokens = self.tokens.borrow();
         let credential = match token {
             Some(NO_SECRET) => None,
-            Some(token) => Some(Credential(token.into())),
+            Some(token) => Some(Credential::Secret(token.into())),
             None => tokens.registration.clone().or_else(|| tokens.default.clone()),
         };
         Context { credential, peer: Some("definition file".into()), ..Context::new(Dialect::Consul) }

@@ -87,7 +87,7 @@ fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) 
         node_ttl: config.node_ttl,
         has_recursors: !config.recursors.is_empty(),
         truncate: config.truncate,
-        credential: config.token.as_ref().map(|token| Credential(token.expose().into())),
+        credential: config.token.as_ref().map(|token| Credential::Secret(token.expose().into())),
         ..spine_dns::Settings::new(datacenter)
     };
     Arc::new(Dns::new(registry, settings))

@@ -81,7 +81,7 @@ async fn a_grant_is_bound_to_apis_and_networks() {
     );
     let refusal = async |dialect, peer: Option<&str>| {
         let cx = Context {
-            credential: Some(Credential(grant.as_str().into())),
+            credential: Some(Credential::Secret(grant.as_str().into())),
             peer: peer.map(Into::into),
             ..Context::new(dialect)
         };

@@ -180,7 +180,10 @@ impl Registered {
             guard: Guard::Always,
             repeat: Repeat::Write,
         });
-        let cx = Context { credential: Some(Credential(credential.into())), ..Context::new(Dialect::Native) };
+        let cx = Context {
+            credential: Some(Credential::Secret(credential.into())),
+            ..Context::new(Dialect::Native)
+        };
         match self.local.propose(&cx, put).await {
             Ok(applied) => {
                 applied.result.unwrap();

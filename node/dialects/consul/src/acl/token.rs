@@ -159,5 +159,5 @@ pub(crate) async fn delete(call: Call) -> HandlerResult {
 /// Secret that the request presents. Empty if it has none.
 fn credential(call: &Call) -> Arc<str> {
     let credential = call.context(Consistency::Stale).credential;
-    credential.map_or_else(|| "".into(), |credential| credential.0)
+    credential.map_or_default(spine_registry::registry::Credential::into_secret)
 }

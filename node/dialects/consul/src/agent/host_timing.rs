@@ -78,6 +78,6 @@ fn unchanged_after(
     if view.governance_revision() <= since && !secret.contains('.') {
         return Some(view.governance_revision());
     }
-    let credential = (!secret.is_empty()).then(|| Credential(secret.clone()));
+    let credential = (!secret.is_empty()).then(|| Credential::Secret(secret.clone()));
     view.rights_changed_of(&Context { credential, ..call.context(Consistency::Stale) })
 }

@@ -88,7 +88,7 @@ impl Call {
     fn agents_view(&self) -> Option<View> {
         let token = self.headers.get(AGENT_TOKEN)?.to_str().unwrap_or_default();
         let cx = Context {
-            credential: (!token.is_empty()).then(|| Credential(token.into())),
+            credential: (!token.is_empty()).then(|| Credential::Secret(token.into())),
             ..self.context(Consistency::Stale)
         };
         Some(self.registry().newest_view(&cx))

@@ -38,7 +38,7 @@ pub(crate) async fn set(call: Call) -> HandlerResult {
     let TokenBody { token } = body::decode(&call).map_err(|_| wrong())?;
     let token = token.trim();
     HeaderValue::from_str(token).map_err(|_| wrong())?;
-    let token = (!matches!(token, "" | NO_SECRET)).then(|| Credential(token.into()));
+    let token = (!matches!(token, "" | NO_SECRET)).then(|| Credential::Secret(token.into()));
     let (kind, is_set) = (call.name()?, token.is_some());
     let mut tokens = call.dialect.tokens.write();
     match kind.as_str() {

@@ -17,7 +17,7 @@ use spine_core::{
     access::{SecretHash, UserLogin},
     etcd::EtcdUpdate,
 };
-use spine_registry::{Context, access::hash_secret, caller::Caller, registry::Credential};
+use spine_registry::{Context, access::hash_secret, registry::Credential};
 
 use super::jwt::{Claims, JwtKey};
 use crate::{
@@ -88,7 +88,7 @@ pub(super) struct Extensions(Mutex<HashSet<SecretHash>>);
 pub fn token_of(headers: &HeaderMap) -> Option<Credential> {
     let line = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.to_str().ok()?;
     let token = line.strip_prefix("Bearer ").unwrap_or(line).trim();
-    (!token.is_empty()).then(|| Credential(token.into()))
+    (!token.is_empty()).then(|| Credential::Secret(token.into()))
 }
 
 pub(super) async fn issue(call: &Call, login: UserLogin) -> Result<String> {
@@ -120,17 +120,17 @@ pub(crate) async fn identify(
     call: &Call,
     headers: &HeaderMap,
     connection: &ClientConnection,
-) -> Result<Caller> {
+) -> Result<Option<Credential>> {
     let Some(token) = token_of(headers) else {
-        let login = |user| Caller::VerifiedUser(UserLogin { user, verified_at: None });
-        return Ok(connection.common_name.clone().map_or(Caller::Anonymous, login));
+        let login = |user| Credential::User(UserLogin { user, verified_at: None });
+        return Ok(connection.common_name.clone().map(login));
     };
-    let login = if token.0.as_bytes().get(SIMPLE_DIGITS) == Some(&b'.') {
-        Box::pin(simple_login(call, hash_secret(&token.0))).await?
+    let login = if token.secret().as_bytes().get(SIMPLE_DIGITS) == Some(&b'.') {
+        Box::pin(simple_login(call, hash_secret(token.secret()))).await?
     } else {
-        jwt_login(call, &token.0)?
+        jwt_login(call, token.secret())?
     };
-    Ok(login.map_or(Caller::Secret(token), Caller::VerifiedUser))
+    Ok(Some(login.map_or(token, Credential::User)))
 }
 
 async fn simple_login(call: &Call, secret: SecretHash) -> Result<Option<UserLogin>> {

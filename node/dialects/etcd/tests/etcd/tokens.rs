@@ -3,7 +3,7 @@
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 use spine_core::{
     Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Ttl,
-    access::{AuthChange, RoleChange, UserLogin},
+    access::{AuthChange, RoleChange},
 };
 use spine_etcd::{ClientConnection, Host, Settings, TokenSettings};
 use spine_registry::{Context, Read, access::BodyMeter, limits, registry::Credential};
@@ -87,12 +87,11 @@ async fn a_certificate_names_the_user_unless_there_is_a_token() {
 #[tokio::test]
 async fn no_client_can_present_the_credential_of_a_verified_login() {
     let server = with_root(TokenSettings::default()).await;
-    let credential = Credential::of_login(&UserLogin { user: "root".into(), verified_at: None });
-    assert!(http::HeaderValue::from_str(&credential.0).is_err());
+    // The text in which servers tell each other of a verified user.
+    let credential = Credential::Secret("\n\nroot".into());
     for dialect in [Dialect::Etcd, Dialect::Consul, Dialect::Native] {
         let cx = Context { credential: Some(credential.clone()), ..Context::new(dialect) };
-        let read = server.local.read(&cx, &GetKey("a".into()), None).await;
-        assert_eq!(read.is_ok(), dialect == Dialect::Etcd);
+        assert!(server.local.read(&cx, &GetKey("a".into()), None).await.is_err());
     }
 }
 

@@ -144,7 +144,7 @@ pub(super) fn subscription(wire: v1::Subscription, call: &Context) -> Decoded<Su
         None => return decode::invalid("a subscription needs a service or a prefix"),
     };
     let credential = match wire.credential {
-        Some(secret) => text(secret).map(Credential),
+        Some(secret) => text(secret).map(Credential::Secret),
         None => call.credential.clone(),
     };
     Ok(Subscription {

@@ -73,7 +73,7 @@ impl Api {
         credential: Option<&Credential>,
     ) -> Result<v1::WhoAmIResponse, Reason> {
         let datacenter = self.registry.status().datacenter;
-        let Some(Credential(text)) = credential else {
+        let Some(Credential::Secret(text)) = credential else {
             let token = token_of(tables, &Holder::Token(ANONYMOUS.to_owned())).unwrap_or_default();
             return Ok(with_token(described("anonymous", &tables.anonymous(&datacenter)?), tables, token));
         };

@@ -93,7 +93,7 @@ async fn the_registry_receives_deadline_credential_and_client_address() {
         served.kv().put(request).await.unwrap();
         let (budget, cx) = served.registry.last_call();
         assert!((least..=most).contains(&budget.as_millis()), "{timeout:?}: {budget:?}");
-        assert_eq!(&*cx.credential.unwrap().0, "s3cret");
+        assert_eq!(cx.credential.unwrap().secret(), "s3cret");
         assert!(cx.peer.unwrap().starts_with("127.0.0.1:"));
     }
 }

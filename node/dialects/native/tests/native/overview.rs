@@ -31,7 +31,8 @@ pub(super) async fn govern(served: &TestServer, change: GovernanceChange) {
 
 /// View of the holder of the token `admin`.
 fn view(served: &TestServer) -> View {
-    let cx = Context { credential: Some(Credential("admin".into())), ..Context::new(Dialect::Native) };
+    let cx =
+        Context { credential: Some(Credential::Secret("admin".into())), ..Context::new(Dialect::Native) };
     served.registry.local.newest_view(&cx)
 }
 

@@ -194,6 +194,7 @@ impl Registry for ScriptedRegistry {
             replies.last = Some((cx.deadline.saturating_duration_since(Instant::now()), cx.clone()));
             replies.fail_once.take().or_else(|| replies.fail.clone())
         };
+        spine_registry::cut_off::admit(self, cx).await?;
         if matches!(command, Command::Delete(_)) {
             let mut held = self.hold.subscribe();
             held.wait_for(|held| !held).await.expect("the registry is there");

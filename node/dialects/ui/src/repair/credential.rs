@@ -104,7 +104,13 @@ pub(super) fn token(visit: &Visit, accessor: &str) -> Result<Plan, Error> {
     let Some(row) = tables.tokens().get(&accessor.into()).filter(|_| accessor != ANONYMOUS) else {
         return Ok(Plan::impossible("There is no such token to revoke."));
     };
-    if visit.view.context().credential.as_ref().is_some_and(|own| hash_secret(&own.0) == row.content.secret) {
+    if visit
+        .view
+        .context()
+        .credential
+        .as_ref()
+        .is_some_and(|own| hash_secret(own.secret()) == row.content.secret)
+    {
         return Ok(Plan::impossible(
             "You are logged in with this token. Log in with another one to revoke it.",
         ));

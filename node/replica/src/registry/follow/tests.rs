@@ -85,8 +85,9 @@ fn leader(id: u64) -> Leader {
 
 fn requester() -> Requester {
     Requester {
+        fails_fast: false,
         trace: None,
-        credential: Some(Credential("s3cret".into())),
+        credential: Some(Credential::Secret("s3cret".into())),
         address: Some("10.0.0.7:4711".into()),
         dialect: Dialect::Consul,
     }
@@ -158,7 +159,7 @@ impl Node {
         node.open(id).await;
         node.call().await.reply(|| applied(1, Ok(Outcome::MemberUp)));
         node.applied.send_replace(at(1));
-        first.answer().await.unwrap();
+        first.answer(None).await.unwrap();
         node
     }
 
@@ -223,7 +224,7 @@ async fn requests_that_arrive_during_calls_share_the_next_call() {
         call.reply(|| applied(2, Ok(Outcome::MemberUp)));
     }
     for asked in asked {
-        asked.answer().await.unwrap();
+        asked.answer(None).await.unwrap();
     }
 }
 
@@ -255,7 +256,7 @@ async fn a_flood_that_this_node_has_not_applied_yet_leaves_room_for_others() {
     node.call().await.reply(|| applied(2, Ok(Outcome::MemberUp)));
     node.applied.send_replace(at(2));
     for asked in unanswered {
-        asked.answer().await.unwrap();
+        asked.answer(None).await.unwrap();
     }
 }
 
@@ -285,7 +286,7 @@ async fn the_leader_learns_who_sent_a_request() {
     let call = node.call().await;
     assert_eq!(call.requesters, [Some(proto::Requester::from(&requester()))]);
     call.reply(|| applied(1, Ok(Outcome::MemberUp)));
-    asked.answer().await.unwrap();
+    asked.answer(None).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -293,7 +294,7 @@ async fn a_client_is_answered_once_its_request_is_applied_here() {
     let mut node = Node::with_session(7).await;
     let asked = node.ask(WITHIN, false);
     node.call().await.reply(|| applied(5, Ok(Outcome::MemberUp)));
-    let mut answer = Box::pin(asked.answer());
+    let mut answer = Box::pin(asked.answer(None));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut answer).await.is_err());
     node.applied.send_replace(at(4));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut answer).await.is_err());
@@ -335,7 +336,7 @@ async fn a_lost_call_goes_to_the_next_leader_under_the_same_number() {
     lost.reply(|| Answered::NotLeader(proto::NotLeader { leader_id: 2 }));
     node.applied.send_replace(at(3));
     again.reply(|| applied(3, Ok(Outcome::MemberUp)));
-    assert_eq!(asked.answer().await.unwrap().index, Index(3));
+    assert_eq!(asked.answer(None).await.unwrap().index, Index(3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -348,7 +349,7 @@ async fn a_request_with_an_unknown_outcome_is_sent_again_until_its_deadline() {
     let second = node.call().await;
     assert_eq!(second.ids(), ids);
     let began = Instant::now();
-    let error = asked.answer().await.unwrap_err();
+    let error = asked.answer(None).await.unwrap_err();
     assert!(matches!(error, Error::Unknown(_)), "{error}");
     assert!(began.elapsed() <= WITHIN);
 }
@@ -362,7 +363,7 @@ async fn a_request_that_is_dropped_at_its_deadline_blames_no_stop() {
         assert!(pending.client.propose());
         tokio::time::sleep(time).await;
         drop(pending);
-        PendingAnswer { waiting, deadline }.answer().await.unwrap_err().to_string()
+        PendingAnswer { waiting, deadline }.answer(None).await.unwrap_err().to_string()
     };
     assert!(reason_after(WITHIN / 2).await.contains("the node stopped"));
     assert!(reason_after(WITHIN).await.contains("before the deadline"));
@@ -376,14 +377,14 @@ async fn a_request_that_was_not_proposed_has_no_unknown_outcome() {
     let refused = node.call().await;
     let _ = refused.answer.send(Err(CallError::NotSent("refused".into())));
     node.leader_sender.send_replace(None);
-    assert_eq!(asked.answer().await, Err(Error::NoLeader));
+    assert_eq!(asked.answer(None).await, Err(Error::NoLeader));
     // Refusals of the leader's queue are returned as they are, unless an earlier attempt may have been
     // proposed.
     node.leader_sender.send_replace(Some(leader(1)));
     let overloaded = || Answered::Overloaded(proto::Overloaded { what: "requests".into(), limit: 1 });
     let asked = node.ask(WITHIN, false);
     node.call().await.reply(overloaded);
-    let error = asked.answer().await.unwrap_err();
+    let error = asked.answer(None).await.unwrap_err();
     assert!(matches!(error, Error::Overloaded { .. }), "{error}");
     let asked = node.ask(WITHIN, false);
     let lost = node.call().await;
@@ -391,7 +392,7 @@ async fn a_request_that_was_not_proposed_has_no_unknown_outcome() {
     node.call().await.reply(overloaded);
     node.applied.send_replace(at(9));
     node.call().await.reply(|| applied(9, Ok(Outcome::MemberUp)));
-    assert_eq!(asked.answer().await.unwrap().index, Index(9));
+    assert_eq!(asked.answer(None).await.unwrap().index, Index(9));
 }
 
 #[tokio::test(start_paused = true)]
@@ -404,7 +405,7 @@ async fn a_session_that_ended_is_replaced_but_uncertain_requests_get_no_new_numb
     let lost = node.call().await;
     let _ = lost.answer.send(Err(CallError::Lost("broken".into())));
     node.call().await.reply(unknown);
-    let error = uncertain.answer().await.unwrap_err();
+    let error = uncertain.answer(None).await.unwrap_err();
     assert!(matches!(error, Error::Unknown(_)), "{error}");
 
     let asked = node.ask(WITHIN, false);
@@ -412,7 +413,7 @@ async fn a_session_that_ended_is_replaced_but_uncertain_requests_get_no_new_numb
     let call = node.call().await;
     assert_eq!(call.ids()[0], RequestId { session: session(8), sequence: 1, answered_up_to: 0 });
     call.reply(|| applied(6, Ok(Outcome::MemberUp)));
-    asked.answer().await.unwrap();
+    asked.answer(None).await.unwrap();
 
     let first = node.ask(WITHIN, false);
     node.call().await.reply(|| applied(7, Err(Rejection::UnknownSession(session(8)))));
@@ -420,15 +421,15 @@ async fn a_session_that_ended_is_replaced_but_uncertain_requests_get_no_new_numb
     let call = node.call().await;
     assert_eq!(call.ids()[0].session, session(9));
     call.reply(|| applied(8, Ok(Outcome::MemberUp)));
-    first.answer().await.unwrap();
+    first.answer(None).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_forwarded_request_is_not_forwarded_again() {
     let mut node = Node::with_session(7).await;
-    assert_eq!(node.ask(WITHIN, true).answer().await, Err(Error::NoLeader));
+    assert_eq!(node.ask(WITHIN, true).answer(None).await, Err(Error::NoLeader));
     node.leader_sender.send_replace(None);
-    assert_eq!(node.ask(WITHIN, true).answer().await, Err(Error::NoLeader));
+    assert_eq!(node.ask(WITHIN, true).answer(None).await, Err(Error::NoLeader));
     node.no_call().await;
 }
 
@@ -439,10 +440,10 @@ async fn requests_without_a_leader_wait_for_the_next_one() {
     let asked = node.ask(WITHIN, false);
     let given_up = node.ask(Duration::from_millis(100), false);
     node.no_call().await;
-    assert_eq!(given_up.answer().await, Err(Error::NoLeader));
+    assert_eq!(given_up.answer(None).await, Err(Error::NoLeader));
     node.leader_sender.send_replace(Some(leader(3)));
     let call = node.call().await;
     assert_eq!((call.leader, call.requests.len()), (3, 1));
     call.reply(|| applied(1, Ok(Outcome::MemberUp)));
-    asked.answer().await.unwrap();
+    asked.answer(None).await.unwrap();
 }

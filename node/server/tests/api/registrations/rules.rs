@@ -2,10 +2,7 @@
 
 use axum::body::Body;
 use serde_json::json;
-use spine_core::{
-    RULES_KNOWN,
-    access::{Access, Resource},
-};
+use spine_core::access::{Access, Resource};
 use spine_fixtures::registrations::{SERVICE, SIDECAR, of_release_0_5, write_back};
 use spine_proto::v1::{self, check_definition::Kind};
 use tonic::{Code, Status};

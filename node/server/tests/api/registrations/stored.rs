@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use spine_core::{AllEndpoints, Query, RULES_KNOWN};
+use spine_core::{AllEndpoints, Query};
 use spine_fixtures::registrations;
 use spine_native::feed::{decode_stored, encode_stored};
 use spine_registry::Registry;
