@@ -6,6 +6,7 @@
 //! The default feature `server` adds the generated servers and the protocols between Spine's servers. Without
 //! it, the crate has the messages and clients of the native API.
 
+pub mod framing;
 mod secret;
 pub mod split;
 mod unary;

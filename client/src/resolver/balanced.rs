@@ -12,6 +12,7 @@ use std::{
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt;
+use spine_proto::framing;
 use tokio::time::{Instant, timeout_at};
 use tonic::{
     Code, ConnectError, Status, TimeoutExpired,
@@ -30,7 +31,6 @@ use crate::limits::{DURATION_MAX, INSTANCES_TRIED_MAX};
 
 /// Timeout for opening a connection with the default settings. It covers one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const GRPC_TIMEOUT: &str = "grpc-timeout";
 
 /// Creates the endpoint of an address, `HOST:PORT`; `None` if the address is invalid.
 type MakeEndpoint = Arc<dyn Fn(&str) -> Option<Endpoint> + Send + Sync>;
@@ -125,8 +125,7 @@ impl Balanced {
         request: Request<Body>,
         mode: WithoutInstance,
     ) -> Result<Response<Body>, Status> {
-        let deadline =
-            request.headers().get(GRPC_TIMEOUT).and_then(parse_timeout).map(|time| Instant::now() + time);
+        let deadline = timeout_of(request.headers()).map(|time| Instant::now() + time);
         let sent = self.send_to_any(request, mode, deadline);
         match deadline {
             Some(deadline) => {
@@ -148,7 +147,7 @@ impl Balanced {
         let mut tried = Vec::new();
         loop {
             if let Some(time) = deadline.and_then(remaining) {
-                head.headers.insert(GRPC_TIMEOUT, time);
+                head.headers.insert(framing::TIMEOUT, time);
             }
             let (target, (lent, unsent)) = (pick.target.clone(), Unsent::lend(body));
             let status = match self.attempt(pick, Request::from_parts(head.clone(), lent)).await {
@@ -308,20 +307,9 @@ fn with_outcome_report(pick: Pick, body: Body) -> Body {
     }))
 }
 
-/// Reads a timeout of gRPC: up to eight digits, and a unit.
-fn parse_timeout(header: &HeaderValue) -> Option<Duration> {
-    let text = header.to_str().ok()?;
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let unit = match unit {
-        "H" => Duration::from_hours(1),
-        "M" => Duration::from_mins(1),
-        "S" => Duration::from_secs(1),
-        "m" => Duration::from_millis(1),
-        "u" => Duration::from_micros(1),
-        "n" => Duration::from_nanos(1),
-        _ => return None,
-    };
-    Some(unit.saturating_mul(digits.parse().ok()?).min(DURATION_MAX))
+/// Timeout of a request, reduced so that it can be added to an instant.
+fn timeout_of(headers: &HeaderMap) -> Option<Duration> {
+    Some(framing::timeout(headers)?.min(DURATION_MAX))
 }
 
 /// Time until a deadline as a timeout of gRPC. `None` if it has too many digits: the first one is near enough then.
@@ -336,7 +324,12 @@ mod tests {
 
     #[test]
     fn timeouts_are_read_and_bounded() {
-        let parse = |text| parse_timeout(&HeaderValue::from_static(text));
+        let parse = |text| {
+            timeout_of(&HeaderMap::from_iter([(
+                framing::TIMEOUT.parse().unwrap(),
+                HeaderValue::from_static(text),
+            )]))
+        };
         assert_eq!(parse("1500m"), Some(Duration::from_millis(1_500)));
         assert_eq!(parse("99999999H"), Some(DURATION_MAX));
         assert_eq!(["", "m", "5", "-5S", "5x"].map(parse), [None; 5]);

@@ -6,7 +6,6 @@
 
 use std::{convert::Infallible, io};
 
-use bytes::Bytes;
 use futures::{StreamExt, future};
 use http::{HeaderMap, HeaderValue, Request, Response, header::USER_AGENT};
 use http_body::Frame;
@@ -15,7 +14,6 @@ use hyper::{body::Incoming, server::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::DuplexStream;
 use tonic::{
-    Status,
     body::Body,
     transport::{Channel, Endpoint},
 };
@@ -105,9 +103,6 @@ fn with_error_as_trailers(body: Body) -> Body {
     if http_body::Body::is_end_stream(&body) {
         return body;
     }
-    let trailers = |status: Status| {
-        let mut trailers = HeaderMap::new();
-        status.add_header(&mut trailers).map(|()| Frame::<Bytes>::trailers(trailers))
-    };
+    let trailers = |status| Ok::<_, Infallible>(Frame::trailers(spine_proto::framing::trailers(&status)));
     Body::new(StreamBody::new(BodyStream::new(body).map(move |frame| frame.or_else(trailers))))
 }

@@ -1,20 +1,16 @@
 //! The server's side of a unary call.
 
-use std::convert::Infallible;
-
-use bytes::{BufMut, Bytes};
-use http_body::Frame;
-use http_body_util::StreamBody;
+use bytes::Bytes;
 use prost::Message;
 use tonic::{
     Request, Response, Status,
     body::Body,
     codegen::{Body as HttpBody, BoxFuture, StdError, http, tokio_stream},
-    metadata::GRPC_CONTENT_TYPE,
     server::{self, UnaryService},
 };
 
 use super::{AnyCodec, AnyMessage, boxed, decode};
+use crate::framing;
 
 /// Extension of a request whose only message was received already, within the server's limits and not compressed. A
 /// unary method then needs none of tonic's streams and buffers, and doesn't compress its response.
@@ -55,28 +51,10 @@ where
         return Box::pin(server.unary(method, request)).await;
     };
     let response = method.call(Request::from_http(request.map(|_| message))).await;
-    response.and_then(encode).unwrap_or_else(Status::into_http)
-}
-
-/// Encodes a response with its status.
-fn encode(response: Response<Box<dyn AnyMessage>>) -> Result<http::Response<Body>, Status> {
-    let (metadata, message, extensions) = response.into_parts();
-    let length = message.length();
-    let announced =
-        u32::try_from(length).map_err(|_| Status::resource_exhausted("the response has over 4 GiB"))?;
-    let mut bytes = Vec::with_capacity(size_of::<u8>() + size_of::<u32>() + length);
-    // The flag for no compression.
-    bytes.put_u8(0);
-    bytes.put_u32(announced);
-    message.append_to(&mut bytes);
-    let ok =
-        http::HeaderMap::from_iter([(Status::GRPC_STATUS, const { http::HeaderValue::from_static("0") })]);
-    let frames = [Frame::data(Bytes::from(bytes)), Frame::trailers(ok)].map(Ok::<_, Infallible>);
-    let mut response = http::Response::new(Body::new(StreamBody::new(tokio_stream::iter(frames))));
-    *response.extensions_mut() = extensions;
-    *response.headers_mut() = metadata.into_headers();
-    response.headers_mut().insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    Ok(response)
+    let encode = |message: Box<dyn AnyMessage>| {
+        tokio_stream::once(framing::framed(message.length(), |bytes| message.append_to(bytes)))
+    };
+    response.map_or_else(Status::into_http, |response| framing::response(response.map(encode)).map(Body::new))
 }
 
 type PendingResponse = BoxFuture<Response<Box<dyn AnyMessage>>, Status>;

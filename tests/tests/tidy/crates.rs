@@ -21,7 +21,7 @@ const OURS: &[(&str, &str)] = &[
     ("registry", "core model grant proto"),
     ("consul", "core model registry"),
     ("dns", "core registry"),
-    ("etcd", "core registry etcd-proto"),
+    ("etcd", "core registry proto etcd-proto"),
     ("native", "core model registry grant proto"),
     ("ui", "core model registry"),
     ("xds", "core model registry proto"),

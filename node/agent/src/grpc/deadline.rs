@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use http::HeaderMap;
+use spine_proto::framing::TIMEOUT;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Extensions, Request, metadata::MetadataMap};
-
-const TIMEOUT: &str = "grpc-timeout";
 
 /// Time by which a response must be sent to reach its client. A call without `grpc-timeout` has none.
 #[derive(Clone, Copy)]

@@ -1,26 +1,24 @@
 //! The one message of a call that the agent may answer itself, and that of its response.
 
-use std::{future::ready, sync::Arc};
+use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::{HeaderMap, HeaderValue, Response, header::CONTENT_TYPE};
-use http_body_util::{BodyDataStream, BodyExt, BodyStream, Full, StreamBody};
+use http::Response;
+use http_body_util::{BodyDataStream, BodyExt};
 use hyper::body::Incoming;
 use prost::Message;
 use spine_native::limits::GRPC_MESSAGE_BYTES_MAX;
+use spine_proto::framing::{self, PREFIX_BYTES, Prefix};
 use spine_registry::limits::BODY_TIME_MAX;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
-use tonic::{Status, metadata::GRPC_CONTENT_TYPE};
 
 /// Bytes for which the shortest message counts, so that the room also limits the number of calls.
 const COUNTED_BYTES_MIN: usize = 32 << 10;
-/// Size of the flag for compression and of the length, which stand before a message.
-const PREFIX_BYTES: usize = 5;
 
 /// Body of a request whose beginning was read.
 pub(super) struct Received {
@@ -60,14 +58,13 @@ impl Received {
 
     /// `None` for a message that is compressed or too large.
     fn message_length(&self) -> Option<usize> {
-        let [0, length @ ..] = *self.beginning.first_chunk::<PREFIX_BYTES>()? else { return None };
-        Some(u32::from_be_bytes(length) as usize).filter(|length| *length <= GRPC_MESSAGE_BYTES_MAX)
+        let Prefix { is_compressed, length } = Prefix::read(&self.beginning)?;
+        (!is_compressed && length <= GRPC_MESSAGE_BYTES_MAX).then_some(length)
     }
 
     /// `None` unless exactly one valid message has arrived.
     pub(super) fn decode<M: Message + Default>(&self) -> Option<M> {
-        let length = self.message_length()?;
-        M::decode(self.beginning.get(PREFIX_BYTES..).filter(|message| message.len() == length)?).ok()
+        M::decode(framing::only_message(&self.beginning, GRPC_MESSAGE_BYTES_MAX)?).ok()
     }
 
     /// Body as the client has sent it.
@@ -79,15 +76,7 @@ impl Received {
 
 /// Encodes the response to a call that has succeeded.
 pub(super) fn response(response: tonic::Response<impl Message>) -> Response<Body> {
-    let (metadata, message, _) = response.into_parts();
-    let message = message.encode_to_vec();
-    let length = u32::try_from(message.len()).expect("the agent's responses are short");
-    let framed = [&[0][..], &length.to_be_bytes(), &message].concat();
-    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-    // Not as a body of known length: clients of gRPC expect no `content-length`.
-    let body = Full::new(Bytes::from(framed)).with_trailers(ready(Some(Ok(trailers))));
-    let mut response = Response::new(Body::new(StreamBody::new(BodyStream::new(body))));
-    *response.headers_mut() = metadata.into_headers();
-    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    response
+    let message = response.get_ref();
+    let framed = framing::framed(message.encoded_len(), |bytes| message.encode_raw(bytes));
+    framing::response(response.map(|_| stream::iter([framed]))).map(Body::new)
 }

@@ -21,9 +21,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::HeaderMap;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
+use spine_proto::framing::trailers;
 use spine_server::limits::UNREAD_TIME_MAX;
 use tokio::{
     sync::mpsc,
@@ -120,14 +120,14 @@ async fn copy(
                     buffer.extend(&data[..]);
                 }
                 Some(Ok(Err(trailers))) => (is_open, last) = (false, Some(trailers)),
-                Some(Err(_)) => (is_open, last) = (false, Some(trailers(&server_lost()))),
+                Some(Err(_)) => (is_open, last) = (false, Some(Frame::trailers(trailers(&server_lost())))),
                 None => is_open = false,
             },
             () = sleep_until(checked + AGENT_GRPC_UNREAD_AFTER), if !buffer.is_empty() => {
                 if share.is_over_limit() {
                     // Without Spine's metadata, as after a broken connection: clients continue their watches then.
                     let text = "the agent holds too many unread responses; read each stream, or cancel it";
-                    return Some(trailers(&Status::unavailable(text)));
+                    return Some(Frame::trailers(trailers(&Status::unavailable(text))));
                 }
                 (stalled, checked) = (stalled + AGENT_GRPC_UNREAD_AFTER, Instant::now());
             }
@@ -155,12 +155,6 @@ fn take_piece(buffer: &mut VecDeque<u8>) -> Bytes {
         buffer.shrink_to_fit();
     }
     piece
-}
-
-fn trailers(status: &Status) -> Frame<Bytes> {
-    let mut trailers = HeaderMap::new();
-    status.add_header(&mut trailers).expect("its text is a valid header");
-    Frame::trailers(trailers)
 }
 
 impl Body for RelayedBody {

@@ -1,18 +1,12 @@
 //! Calls over gRPC. They don't pass tonic's server, which needs each message in memory as a whole.
 
-use std::{
-    convert::Infallible,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll, ready},
-};
+use std::sync::Arc;
 
 use axum::{body::Body, extract::Request, response::Response};
-use bytes::Bytes;
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
-use http::{HeaderMap, HeaderValue, header::CONTENT_TYPE};
-use http_body::Frame;
-use tonic::{Status, metadata::GRPC_CONTENT_TYPE};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use http::header::CONTENT_TYPE;
+use spine_proto::framing;
+use tonic::Status;
 
 use crate::{
     call::Api,
@@ -20,7 +14,6 @@ use crate::{
     limits,
     messages::{Deframer, Requests, once_there_is_room},
     methods::MethodId,
-    status::CallError,
 };
 
 pub(crate) fn is_grpc(request: &Request) -> bool {
@@ -45,41 +38,12 @@ pub(crate) async fn answer(api: Arc<Api>, request: Request) -> Response {
     let connection = head.extensions.remove().unwrap_or_default();
     let memory = method.method().broadcasts().then(|| api.memory().clone());
     let responses = match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
-        Ok(responses) => responses,
+        Ok(responses) => responses.map_err(|error| error.0),
         Err(error) => return error.0.into_http(),
     };
-    let body = if let Some(memory) = memory {
+    if let Some(memory) = memory {
         let pieces = responses.and_then(move |piece| once_there_is_room(memory.clone(), piece).map(Ok));
-        Body::new(GrpcBody(Some(pieces.boxed())))
-    } else {
-        Body::new(GrpcBody(Some(responses)))
-    };
-    let mut response = Response::new(body);
-    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    response
-}
-
-/// Responses, followed by their status.
-struct GrpcBody<S>(Option<S>);
-
-impl<S: Stream<Item = Result<Bytes, CallError>> + Unpin> http_body::Body for GrpcBody<S> {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let Some(responses) = &mut self.0 else {
-            return Poll::Ready(None);
-        };
-        let mut trailers = HeaderMap::new();
-        match ready!(responses.poll_next_unpin(cx)) {
-            Some(Ok(bytes)) => return Poll::Ready(Some(Ok(Frame::data(bytes)))),
-            Some(Err(error)) => error.0.add_header(&mut trailers).expect("its text is percent-encoded"),
-            None => drop(trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") })),
-        }
-        self.0 = None;
-        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+        return framing::response(tonic::Response::new(pieces.boxed())).map(Body::new);
     }
+    framing::response(tonic::Response::new(responses)).map(Body::new)
 }

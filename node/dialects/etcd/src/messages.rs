@@ -1,14 +1,15 @@
-//! Messages of a call in both directions, in the framing of gRPC: a flag, the length, the content.
+//! Messages of a call in both directions, in the [framing](spine_proto::framing) of gRPC, with etcd's limits and errors.
 
 use std::{
     pin::Pin,
     task::{Context, Poll, ready},
 };
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use prost::Message;
 use spine_core::etcd::EtcdRejection;
+use spine_proto::framing::{PREFIX_BYTES, Prefix};
 use spine_registry::{
     access::BodyMeter,
     limits::UNCHECKED_BYTES_MAX,
@@ -24,7 +25,6 @@ use crate::{
     status::{CallError, Result},
 };
 
-const PREFIX_BYTES: usize = 5;
 /// Size at which collected messages are sent.
 const SEND_FROM_BYTES: usize = 64 << 10;
 
@@ -32,8 +32,7 @@ const SEND_FROM_BYTES: usize = 64 << 10;
 pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX_BYTES]> {
     let too_long =
         |_| Status::resource_exhausted("the response exceeds 2 GiB: read it in pages or as a stream");
-    let [a, b, c, d] = i32::try_from(length).map_err(too_long)?.to_be_bytes();
-    Ok([0, a, b, c, d])
+    Ok(Prefix::encode(i32::try_from(length).map_err(too_long)?.cast_unsigned()))
 }
 
 /// Refuses a message that is longer than its receiver accepts.
@@ -76,11 +75,8 @@ impl<S> Deframer<S> {
     }
 
     fn complete_message(&mut self) -> Result<Option<Bytes>> {
-        let Some(&[flag, ref length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
-            return Ok(None);
-        };
-        let length = u32::from_be_bytes(*length) as usize;
-        if flag != 0 {
+        let Some(prefix @ Prefix { length, .. }) = Prefix::read(&self.buffer) else { return Ok(None) };
+        if prefix.is_compressed {
             return Err(Status::unimplemented("compressed messages are not supported").into());
         }
         check_length(length, self.bytes_max)?;
@@ -93,11 +89,7 @@ impl<S> Deframer<S> {
                 meter.take_room(length)?;
             }
         }
-        if self.buffer.len() < PREFIX_BYTES + length {
-            return Ok(None);
-        }
-        self.buffer.advance(PREFIX_BYTES);
-        let message = self.buffer.split_to(length).freeze();
+        let Some(message) = prefix.take_message(&mut self.buffer) else { return Ok(None) };
         if length > UNCHECKED_BYTES_MAX && self.buffer.len() <= UNCHECKED_BYTES_MAX {
             // The rest would keep the memory of the message for as long as the stream lasts.
             self.buffer = BytesMut::from(&self.buffer[..]);

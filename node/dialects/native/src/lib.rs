@@ -231,7 +231,8 @@ pub fn context_of<T>(request: &Request<T>) -> Context {
 
 fn context_within<T>(request: &Request<T>, deadline: Duration, deadline_max: Duration) -> Context {
     let metadata = request.metadata();
-    let budget = budget(metadata).map_or(deadline, |asked| leave_time_to_answer(asked.min(deadline_max)));
+    let asked = spine_proto::framing::timeout(metadata.as_ref());
+    let budget = asked.map_or(deadline, |asked| leave_time_to_answer(asked.min(deadline_max)));
     Context {
         credential: credential(metadata),
         peer: request.remote_addr().map(|address| address.to_string().into()),
@@ -399,22 +400,6 @@ fn consistency(wire: i32) -> Consistency {
 /// Credential of a call: `authorization: Bearer TOKEN`, or the token alone, as clients of etcd send it.
 fn credential(metadata: &MetadataMap) -> Option<Credential> {
     credential_of(metadata.as_ref())
-}
-
-/// Reads the client's `grpc-timeout`: up to eight digits and a unit.
-fn budget(metadata: &MetadataMap) -> Option<Duration> {
-    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let count: u64 = (1..=8).contains(&digits.len()).then(|| digits.parse().ok())??;
-    match unit {
-        "H" => Some(Duration::from_secs(count * 3_600)),
-        "M" => Some(Duration::from_secs(count * 60)),
-        "S" => Some(Duration::from_secs(count)),
-        "m" => Some(Duration::from_millis(count)),
-        "u" => Some(Duration::from_micros(count)),
-        "n" => Some(Duration::from_nanos(count)),
-        _ => None,
-    }
 }
 
 /// Shortens a timeout so that the response is sent before the client's deadline. An "outcome unknown" error

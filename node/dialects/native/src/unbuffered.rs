@@ -4,22 +4,15 @@
 //! as long as the stream lasts. A watch lasts for days, and a server has thousands. So the library gets an empty
 //! stream, and the real one replaces its body on the way out.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
 use axum::body::Body;
-use bytes::BufMut;
 use futures::{
     Stream, StreamExt,
     stream::{self, BoxStream},
 };
-use http::HeaderMap;
-use http_body::Frame;
-use http_body_util::StreamBody;
 use prost::Message;
-use spine_proto::v1;
+use spine_proto::{framing, v1};
 use spine_registry::memory::{Budget, SHORT_MESSAGE_BYTES, Use};
 use tonic::{Response, Status};
 
@@ -59,25 +52,20 @@ pub(super) fn body<M: StreamMessage>(
     memory: &Budget,
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Body {
-    let frames = stream::unfold(Some((messages.boxed(), memory.clone())), async |rest| {
-        let (mut messages, memory) = rest?;
-        let status = match messages.next().await {
-            Some(Ok(message)) => {
-                let length = message.encoded_len();
-                if length as u64 > SHORT_MESSAGE_BYTES {
-                    let _waiting = memory.count(Use::Responses, message.own_bytes() as u64);
-                    memory.wait_to_send(length as u64).await;
-                }
-                return Some((Frame::data(framed(&message, length).into()), Some((messages, memory))));
-            }
-            Some(Err(status)) => status,
-            None => Status::ok(""),
+    let pieces = stream::unfold((messages.boxed(), memory.clone()), async |(mut messages, memory)| {
+        let message = match messages.next().await? {
+            Ok(message) => message,
+            Err(status) => return Some((Err(status), (messages, memory))),
         };
-        let mut trailers = HeaderMap::new();
-        status.add_header(&mut trailers).expect("its text is percent-encoded");
-        Some((Frame::trailers(trailers), None))
+        let length = message.encoded_len();
+        if length as u64 > SHORT_MESSAGE_BYTES {
+            let _waiting = memory.count(Use::Responses, message.own_bytes() as u64);
+            memory.wait_to_send(length as u64).await;
+        }
+        let piece = framing::framed(length, |bytes| message.encode_raw(bytes));
+        Some((piece, (messages, memory)))
     });
-    Body::new(StreamBody::new(frames.map(Ok::<Frame<bytes::Bytes>, Infallible>)))
+    Body::new(framing::ResponseBody::new(pieces.boxed()))
 }
 
 /// Gives a [`response`] its real body.
@@ -86,13 +74,4 @@ pub(super) fn use_own_body(mut response: axum::response::Response) -> axum::resp
         std::mem::swap(response.body_mut(), &mut own.lock().expect("nobody else locks it"));
     }
     response
-}
-
-/// A message after the flag for no compression and its length.
-fn framed(message: &impl Message, length: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(length + 5);
-    bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(length).expect("messages of streams are bounded far below 4 GiB"));
-    message.encode(&mut bytes).expect("a vector grows");
-    bytes
 }

@@ -15,7 +15,10 @@ use spine_core::{
     Dialect, RejectionRow,
     access::{Access, Need, Resource},
 };
-use spine_proto::ReceivedMessage;
+use spine_proto::{
+    ReceivedMessage,
+    framing::{self, PREFIX_BYTES, Prefix},
+};
 use spine_registry::{
     access::{BodyMeter, Demand, precheck},
     fair::Client,
@@ -36,9 +39,6 @@ const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
 /// Header of a request whose messages may be compressed.
 const ENCODING: &str = "grpc-encoding";
-
-/// Size of the flag and the length before a message.
-pub(super) const PREFIX_BYTES: usize = 5;
 
 const TOO_LARGE: RejectionRow = RejectionRow {
     code: "message_too_large",
@@ -132,7 +132,8 @@ async fn read_ahead(body: Body, sender: &mut UncheckedSender) -> ReadAhead {
     let received = Bytes::from(received);
     // Without waiting: the client of an unknown method with a stream expects its error before it sends more.
     let has_ended = matches!(Pin::new(&mut rest).peek().now_or_never(), Some(None));
-    let message = only_message(&received).filter(|_| has_ended);
+    let message = framing::only_message(&received, limits::GRPC_MESSAGE_BYTES_MAX).filter(|_| has_ended);
+    let message = message.map(|message| received.slice_ref(message));
     // The library would decode further messages, only to drop them.
     let end = rest.and_then(|_| ready(Err(axum::Error::new(Status::internal("the call takes one message")))));
     ReadAhead {
@@ -142,21 +143,10 @@ async fn read_ahead(body: Body, sender: &mut UncheckedSender) -> ReadAhead {
     }
 }
 
-/// The message in these bytes, if they are exactly one that is neither compressed nor too large.
-fn only_message(received: &Bytes) -> Option<Bytes> {
-    let ([0, length @ ..], message) = received.split_first_chunk::<PREFIX_BYTES>()? else {
-        return None;
-    };
-    let is_whole = u32::from_be_bytes(*length) as usize == message.len();
-    (is_whole && message.len() <= limits::GRPC_MESSAGE_BYTES_MAX).then(|| received.slice(PREFIX_BYTES..))
-}
-
 /// Number of bytes to receive of a body that begins like this.
 fn awaited_bytes(received: &[u8]) -> usize {
-    let Some([_flag, length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else {
-        return PREFIX_BYTES;
-    };
-    match u32::from_be_bytes(*length) as usize {
+    let Some(prefix) = Prefix::read(received) else { return PREFIX_BYTES };
+    match prefix.length {
         // The library refuses it by its prefix.
         length if length > limits::GRPC_MESSAGE_BYTES_MAX => 0,
         // One more, to reach the end of the body: the library waits for it before it calls the handler.

@@ -3,11 +3,14 @@
 use std::{future::pending, sync::Arc};
 
 use axum::body::{Body, BodyDataStream};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use prost::Message;
 use spine_core::{Index, Rejection, ServiceName, limits::NAME_BYTES_MAX};
-use spine_proto::v1::{self, subscription::Services};
+use spine_proto::{
+    framing::Prefix,
+    v1::{self, subscription::Services},
+};
 use spine_registry::{
     fair::Client,
     feed::{DnsScope, Form, Resume, Selector, Subscription},
@@ -21,7 +24,7 @@ use tonic::Status;
 use crate::{
     decode::{self, Decoded},
     limits::{BODY_TIME_MAX, FEED_REQUEST_BYTES_MAX},
-    unread::{PREFIX_BYTES, too_slow},
+    unread::too_slow,
 };
 
 /// Memory of the refusal of one subscription, until it is sent.
@@ -86,19 +89,12 @@ impl Requests {
     }
 
     fn take_message(&mut self) -> Decoded<Option<Bytes>> {
-        let Some(&[is_compressed, a, b, c, d]) = self.received.first_chunk::<PREFIX_BYTES>() else {
-            return Ok(None);
-        };
-        let length = u32::from_be_bytes([a, b, c, d]) as usize;
-        if is_compressed != 0 {
+        let Some(prefix) = Prefix::read(&self.received) else { return Ok(None) };
+        if prefix.is_compressed {
             return Err(undecodable("it is compressed"));
         }
-        check_size("a request of the feed", length, FEED_REQUEST_BYTES_MAX)?;
-        if self.received.len() < PREFIX_BYTES + length {
-            return Ok(None);
-        }
-        self.received.advance(PREFIX_BYTES);
-        let message = self.received.split_to(length).freeze();
+        check_size("a request of the feed", prefix.length, FEED_REQUEST_BYTES_MAX)?;
+        let Some(message) = prefix.take_message(&mut self.received) else { return Ok(None) };
         self.until = None;
         if self.received.is_empty() {
             (self.received, self.received_memory) = (BytesMut::new(), None);
