@@ -7,7 +7,7 @@ use serde::Serialize;
 use spine_client::proto as v1;
 
 use super::{
-    Connection, Format, Printing, Streams,
+    Connection, Printing, Streams,
     connect::status::retirement_warning,
     duration,
     exit::Failure,
@@ -63,18 +63,13 @@ impl Ca {
             CaCommand::Set { leaf_ttl } => _ = mesh.set_leaf_ttl(leaf_ttl).await?,
         }
         let status = CaStatus::from(mesh.ca().await?);
-        match (self.command, self.printing.output) {
-            (CaCommand::Roots, format @ (Format::Json | Format::Yaml)) => {
-                print::data(streams, format, &status.roots)?;
-            }
-            (CaCommand::Roots, Format::Table) => {
-                for root in status.roots {
-                    write!(streams.out, "{}", root.certificate_pem)?;
-                }
-            }
-            (_, format) => print_report(streams, format, &status)?,
+        let format = self.printing.output;
+        if !matches!(self.command, CaCommand::Roots) {
+            return print_report(streams, format, &status);
         }
-        Ok(())
+        print::result(streams, format, &status.roots, |streams| {
+            status.roots.iter().try_for_each(|root| write!(streams.out, "{}", root.certificate_pem))
+        })
     }
 }
 

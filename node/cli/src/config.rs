@@ -208,11 +208,7 @@ pub(super) fn warn_of_ignored_fields(streams: &mut Streams<'_>, subject: &dyn Di
 }
 
 fn print_index(streams: &mut Streams<'_>, format: Format, done: &str, index: u64) -> Result<(), Failure> {
-    match format {
-        Format::Table => writeln!(streams.out, "{done} at index {index}")?,
-        Format::Json | Format::Yaml => print::data(streams, format, &json!({"index": index}))?,
-    }
-    Ok(())
+    print::brief(streams, format, &json!({"index": index}), format_args!("{done} at index {index}"))
 }
 
 /// Config entry that is read, changed and stored again. It goes as JSON, which servers of all releases take.

@@ -20,11 +20,7 @@ pub(super) fn print_report<R: Report>(
     format: Format,
     report: &R,
 ) -> Result<(), Failure> {
-    match format {
-        Format::Json | Format::Yaml => print::data(streams, format, report)?,
-        Format::Table => print::rows(streams, format, &report.facts())?,
-    }
-    Ok(())
+    print::result(streams, format, report, |streams| print::rows(streams, format, &report.facts()))
 }
 
 /// A line of a report: a name and a value.

@@ -36,10 +36,7 @@ impl History {
         if report.changes.is_empty() && !report.restricted && self.has_no_instance(client).await {
             return Err(unregistered(&self.service));
         }
-        match format {
-            Format::Json | Format::Yaml => print::data(streams, format, &report)?,
-            Format::Table => report.print(streams, &answer.server, false)?,
-        }
+        print::result(streams, format, &report, |streams| report.print(streams, &answer.server, false))?;
         if report.restricted {
             writeln!(
                 streams.err,

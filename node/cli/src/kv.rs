@@ -277,17 +277,8 @@ async fn put(
         }
     };
     let v1::PutResponse { index, revision, .. } = answer;
-    match format {
-        Format::Json | Format::Yaml => {
-            print::data(
-                streams,
-                format,
-                &json!({ "outcome": outcome, "index": index, "revision": revision }),
-            )?;
-        }
-        Format::Table => writeln!(streams.out, "{outcome} at index {index}")?,
-    }
-    Ok(())
+    let result = json!({ "outcome": outcome, "index": index, "revision": revision });
+    print::brief(streams, format, &result, format_args!("{outcome} at index {index}"))
 }
 
 fn guard_failed() -> Failure {
@@ -326,17 +317,8 @@ async fn delete_prefix(
 
 fn deleted(streams: &mut Streams<'_>, format: Format, answer: &v1::DeleteResponse) -> Result<(), Failure> {
     let v1::DeleteResponse { index, deleted, revision, .. } = answer;
-    match format {
-        Format::Json | Format::Yaml => {
-            print::data(
-                streams,
-                format,
-                &json!({ "deleted": deleted, "index": index, "revision": revision }),
-            )?;
-        }
-        Format::Table => writeln!(streams.out, "{deleted} deleted at index {index}")?,
-    }
-    Ok(())
+    let result = json!({ "deleted": deleted, "index": index, "revision": revision });
+    print::brief(streams, format, &result, format_args!("{deleted} deleted at index {index}"))
 }
 
 async fn compact(
@@ -346,13 +328,8 @@ async fn compact(
     revision: u64,
 ) -> Result<(), Failure> {
     let index = client.kv.compact(revision).await?;
-    match format {
-        Format::Json | Format::Yaml => {
-            print::data(streams, format, &json!({ "revision": revision, "index": index }))?;
-        }
-        Format::Table => writeln!(streams.out, "history begins at revision {revision}")?,
-    }
-    Ok(())
+    let result = json!({ "revision": revision, "index": index });
+    print::brief(streams, format, &result, format_args!("history begins at revision {revision}"))
 }
 
 async fn list(

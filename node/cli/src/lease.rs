@@ -71,16 +71,14 @@ impl Lease {
                         ..v1::LeaseGrantRequest::default()
                     })
                     .await?;
-                print_result(streams, format, &GrantedLease::from(granted), |granted| {
-                    format!("lease {} lives {} after each renewal", granted.id, Ttl(granted.ttl_ms))
-                })
+                let granted = GrantedLease::from(granted);
+                let line = format!("lease {} lives {} after each renewal", granted.id, Ttl(granted.ttl_ms));
+                print::brief(streams, format, &granted, line)
             }
             LeaseCommand::Renew { id } => {
                 let v1::LeaseRenewResponse { ttl_ms } = leases.renew(id).await?;
-                let id = id.to_string();
-                print_result(streams, format, &GrantedLease { id, ttl_ms }, |renewed| {
-                    format!("lease {} lives {} more", renewed.id, Ttl(renewed.ttl_ms))
-                })
+                let line = format!("lease {id} lives {} more", Ttl(ttl_ms));
+                print::brief(streams, format, &GrantedLease { id: id.to_string(), ttl_ms }, line)
             }
             LeaseCommand::Get { id } => {
                 let found = leases.get(id).await?;
@@ -91,11 +89,7 @@ impl Lease {
                     keys: found.keys.iter().map(|key| Key::from(&key[..])).collect(),
                     locks: found.locks.iter().map(|key| Key::from(&key[..])).collect(),
                 };
-                match format {
-                    Format::Json | Format::Yaml => print::data(streams, format, &details)?,
-                    Format::Table => details.print(streams)?,
-                }
-                Ok(())
+                print::result(streams, format, &details, |streams| details.print(streams))
             }
             LeaseCommand::List => {
                 let rows: Vec<_> = leases.list().await?.into_iter().map(LeaseRow::from).collect();
@@ -105,25 +99,11 @@ impl Lease {
                 let revoked = leases.revoke(id).await?;
                 let revoked =
                     RevokedLease { id: id.to_string(), deleted: revoked.deleted, index: revoked.index };
-                print_result(streams, format, &revoked, |revoked| {
-                    format!("lease {} ended, {} keys with it", revoked.id, revoked.deleted)
-                })
+                let line = format!("lease {id} ended, {} keys with it", revoked.deleted);
+                print::brief(streams, format, &revoked, line)
             }
         }
     }
-}
-
-fn print_result<T: Serialize>(
-    streams: &mut Streams<'_>,
-    format: Format,
-    value: &T,
-    line: impl Fn(&T) -> String,
-) -> Result<(), Failure> {
-    match format {
-        Format::Json | Format::Yaml => print::data(streams, format, value)?,
-        Format::Table => writeln!(streams.out, "{}", line(value))?,
-    }
-    Ok(())
 }
 
 /// Parses the id of a lease, either as printed by these commands or as a UUID.
@@ -209,7 +189,7 @@ struct LeaseDetails {
 }
 
 impl LeaseDetails {
-    fn print(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    fn print(&self, streams: &mut Streams<'_>) -> std::io::Result<()> {
         print::rows(streams, Format::Table, std::slice::from_ref(&self.lease))?;
         if let Some(remaining) = self.remaining_ms {
             writeln!(streams.out, "ends in {} unless it is renewed", span(Ttl(remaining).duration()))?;

@@ -371,13 +371,12 @@ async fn dispatch(
         ClientCommand::Manual(manual) => manual.run(program, streams),
         ClientCommand::Version { output } => {
             let version = env!("CARGO_PKG_VERSION");
-            match output {
-                Format::Table => writeln!(streams.out, "spine {version}")?,
-                format @ (Format::Json | Format::Yaml) => {
-                    print::data(streams, format, &serde_json::json!({ "version": version }))?;
-                }
-            }
-            Ok(())
+            print::brief(
+                streams,
+                output,
+                &serde_json::json!({ "version": version }),
+                format_args!("spine {version}"),
+            )
         }
     }
 }

@@ -23,11 +23,7 @@ pub struct Overview {
 impl Overview {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let report = OverviewReport::from(self.connection.client(streams).await?.admin.overview().await?);
-        match self.printing.output {
-            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &report)?,
-            Format::Table => report.print(streams)?,
-        }
-        Ok(())
+        print::result(streams, self.printing.output, &report, |streams| report.print(streams))
     }
 }
 

@@ -1,17 +1,17 @@
-//! Output of rows as a table, as JSON or as YAML.
+//! Output of results: for people as text or a table, for programs as JSON or YAML.
 
 pub(crate) mod colour;
 pub(crate) mod escape;
 mod list;
 mod table;
 
-use std::io;
+use std::{fmt::Display, io};
 
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
 
 pub(crate) use self::list::{JsonList, ListPrinter};
-use super::{Format, Streams};
+use super::{Format, Streams, exit::Failure};
 
 /// Separator between two columns.
 const BETWEEN: &str = "  ";
@@ -31,6 +31,29 @@ pub(super) trait Row: Serialize {
 
     /// Text for each column.
     fn cells(&self) -> Vec<String>;
+}
+
+/// Prints the result of a command: `value` for programs, or the output of `for_people`.
+pub(super) fn result<T: Serialize + ?Sized>(
+    streams: &mut Streams<'_>,
+    format: Format,
+    value: &T,
+    for_people: impl FnOnce(&mut Streams<'_>) -> io::Result<()>,
+) -> Result<(), Failure> {
+    Ok(match format {
+        Format::Table => for_people(streams),
+        Format::Json | Format::Yaml => data(streams, format, value),
+    }?)
+}
+
+/// Prints a [`result`] that is one line for people.
+pub(super) fn brief<T: Serialize>(
+    streams: &mut Streams<'_>,
+    format: Format,
+    value: &T,
+    line: impl Display,
+) -> Result<(), Failure> {
+    result(streams, format, value, |streams| writeln!(streams.out, "{line}"))
 }
 
 /// Prints rows: a table with aligned columns, or a list for programs.

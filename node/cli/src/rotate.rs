@@ -14,7 +14,7 @@ use spine_identity::FoundingSecret;
 use tokio::time::{Instant, sleep};
 
 use self::recovery_file::Replacement;
-use crate::{Connection, Format, Printing, Streams, context, exit::Failure, print};
+use crate::{Connection, Printing, Streams, context, exit::Failure, print};
 
 /// Interval between two looks at the progress.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -135,14 +135,13 @@ impl Rotate {
         had_former: bool,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        match self.printing.output {
-            Format::Table => writeln!(
-                streams.out,
-                "the cluster has a new sealing key, and a new CA, number {}",
-                keys.generation
-            )?,
-            format => print::data(streams, format, &serde_json::json!({ "generation": keys.generation }))?,
-        }
+        let line = format!("the cluster has a new sealing key, and a new CA, number {}", keys.generation);
+        print::brief(
+            streams,
+            self.printing.output,
+            &serde_json::json!({ "generation": keys.generation }),
+            line,
+        )?;
         if let Some(file) = self.recovery.path() {
             writeln!(
                 streams.err,

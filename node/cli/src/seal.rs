@@ -5,7 +5,7 @@ use serde::Serialize;
 use spine_client::proto as v1;
 
 use super::{
-    Connection, Format, Printing, Streams,
+    Connection, Printing, Streams,
     exit::Failure,
     print::{self, Row},
 };
@@ -45,18 +45,10 @@ impl Seal {
             }
             SealCommand::Rotate => {
                 let done = secrets.rotate_seal().await?;
-                match self.printing.output {
-                    format @ (Format::Json | Format::Yaml) => print::data(
-                        streams,
-                        format,
-                        &serde_json::json!({ "key": done.key_id, "resealed": done.resealed }),
-                    )?,
-                    Format::Table => writeln!(
-                        streams.out,
-                        "everything is sealed with the key {}: {} were sealed again",
-                        done.key_id, done.resealed
-                    )?,
-                }
+                let (key, resealed) = (&done.key_id, done.resealed);
+                let result = serde_json::json!({ "key": key, "resealed": resealed });
+                let line = format!("everything is sealed with the key {key}: {resealed} were sealed again");
+                print::brief(streams, self.printing.output, &result, line)?;
                 // Only a cluster with a CA of its own has a recovery file.
                 let Some(ca) = client.identities().ca().await.ok().filter(|ca| ca.generation > 0) else {
                     if done.resealed == 0 {

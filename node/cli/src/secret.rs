@@ -168,13 +168,8 @@ fn confirm_deletion(streams: &mut Streams<'_>, name: &str) -> Result<(), Failure
 }
 
 fn stored(streams: &mut Streams<'_>, format: Format, name: &str, version: u64) -> Result<(), Failure> {
-    match format {
-        Format::Json | Format::Yaml => {
-            print::data(streams, format, &json!({ "name": name, "version": version }))?;
-        }
-        Format::Table => writeln!(streams.out, "stored: {name}, version {version}")?,
-    }
-    Ok(())
+    let result = json!({ "name": name, "version": version });
+    print::brief(streams, format, &result, format_args!("stored: {name}, version {version}"))
 }
 
 fn missing(name: &str, version: Option<u64>) -> Failure {

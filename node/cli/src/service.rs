@@ -344,20 +344,9 @@ async fn register(
     {
         writeln!(streams.err, "warning: {line}")?;
     }
-    match format {
-        Format::Json | Format::Yaml => {
-            print::data(
-                streams,
-                format,
-                &json!({ "id": id, "node": node, "changed": changed, "index": index }),
-            )?;
-        }
-        Format::Table => {
-            let word = if changed { "registered" } else { "was registered already" };
-            writeln!(streams.out, "{id} {word} on {node}")?;
-        }
-    }
-    Ok(())
+    let word = if changed { "registered" } else { "was registered already" };
+    let result = json!({ "id": id, "node": node, "changed": changed, "index": index });
+    print::brief(streams, format, &result, format_args!("{id} {word} on {node}"))
 }
 
 fn registration(arguments: Register) -> Registration {
@@ -421,11 +410,7 @@ async fn deregister(
         )));
     }
     note_if_deferred(streams, index)?;
-    match format {
-        Format::Json | Format::Yaml => print::data(streams, format, &json!({ "id": id }))?,
-        Format::Table => writeln!(streams.out, "{id} deregistered")?,
-    }
-    Ok(())
+    print::brief(streams, format, &json!({ "id": id }), format_args!("{id} deregistered"))
 }
 
 async fn heartbeat(
@@ -453,11 +438,8 @@ async fn heartbeat(
             "there is no check {id:?} or \"service:{id}\"; give the ID of the check, and --node unless it is on this host or on a server"
         )));
     }
-    match format {
-        Format::Json | Format::Yaml => print::data(streams, format, &json!({ "id": id, "status": word }))?,
-        Format::Table => writeln!(streams.out, "{id} reported as {word}")?,
-    }
-    Ok(())
+    let result = json!({ "id": id, "status": word });
+    print::brief(streams, format, &result, format_args!("{id} reported as {word}"))
 }
 
 async fn resolve(

@@ -42,13 +42,12 @@ impl Validate {
                 "valid for `spine apply`, as far as that shows without a cluster"
             )?);
         }
-        let printed = match self.printing.output {
-            Format::Table => print_text(streams, &validation),
-            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &validation),
-        };
+        let printed = print::result(streams, self.printing.output, &validation, |streams| {
+            print_text(streams, &validation)
+        });
         // A closed pipe must not hide an error in the files.
         match validation.errors.len() {
-            0 => Ok(printed?),
+            0 => printed,
             1 => Err(Failure::Other("1 file is wrong".to_owned())),
             count => Err(Failure::Other(format!("{count} files are wrong"))),
         }

@@ -9,7 +9,7 @@ use spine_model::config_entry::edit::{Editable, Intentions, Source};
 
 use super::verdict;
 use crate::{
-    Connection, Format, Printing, Streams,
+    Connection, Printing, Streams,
     config::EditedEntry,
     effects::{self, Consent},
     exit::Failure,
@@ -97,19 +97,14 @@ impl Intention {
                 let row =
                     entry.iter().flat_map(rows).find(|row| row.source.eq_ignore_ascii_case(&call.source));
                 let row = row.ok_or_else(|| call.missing())?;
-                return Ok(match format {
-                    Format::Table => print::rows(streams, format, &[row]),
-                    Format::Json | Format::Yaml => print::data(streams, format, &row),
-                }?);
+                return print::result(streams, format, &row, |streams| {
+                    print::rows(streams, format, std::slice::from_ref(&row))
+                });
             }
             Command::Check(call) => {
                 let allowed = client.governance.may_call(call.source, call.destination).await?;
-                match format {
-                    Format::Table => writeln!(streams.out, "{}", if allowed { "allowed" } else { "denied" })?,
-                    Format::Json | Format::Yaml => {
-                        print::data(streams, format, &json!({ "allowed": allowed }))?;
-                    }
-                }
+                let word = if allowed { "allowed" } else { "denied" };
+                print::brief(streams, format, &json!({ "allowed": allowed }), word)?;
                 return verdict(allowed);
             }
             Command::Write(Write { call, allow, description, new, consent, .. }) => {
@@ -125,14 +120,8 @@ impl Intention {
             }
         };
         let Call { source, destination } = call;
-        if format == Format::Table {
-            return Ok(writeln!(streams.out, "intention {source} -> {destination}: {done}")?);
-        }
-        Ok(print::data(
-            streams,
-            format,
-            &json!({ "source": source, "destination": destination, "result": done }),
-        )?)
+        let result = json!({ "source": source, "destination": destination, "result": done });
+        print::brief(streams, format, &result, format_args!("intention {source} -> {destination}: {done}"))
     }
 }
 

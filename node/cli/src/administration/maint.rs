@@ -82,10 +82,9 @@ impl Maint {
             }
             Command::Show(subject) => {
                 let found = subject.maintenance(&client).await?;
-                if format == Format::Table {
-                    return Ok(print::rows(streams, format, &[found])?);
-                }
-                return Ok(print::data(streams, format, &found)?);
+                return print::result(streams, format, &found, |streams| {
+                    print::rows(streams, format, std::slice::from_ref(&found))
+                });
             }
             Command::Write { subject, reason, consent } => {
                 consent.ask(&client, streams, subject.planned(&client).await).await?;
@@ -109,10 +108,7 @@ impl Maint {
                 (ended, "is out of maintenance")
             }
         };
-        if format == Format::Table {
-            return Ok(writeln!(streams.out, "{} {state}", maintenance.subject())?);
-        }
-        Ok(print::data(streams, format, &maintenance)?)
+        print::brief(streams, format, &maintenance, format_args!("{} {state}", maintenance.subject()))
     }
 }
 

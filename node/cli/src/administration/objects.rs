@@ -150,7 +150,8 @@ impl<D: Definition> Objects<D> {
             Command::Show(target) => {
                 let name = target.required::<D>()?;
                 let object = client.objects().get(D::KIND, &name).await?;
-                show(streams, format, &content(&object.ok_or_else(missing::<D>)?))
+                let content = content(&object.ok_or_else(missing::<D>)?);
+                print::result(streams, format, &content, |streams| show(streams, &content))
             }
             Command::Write(write) => write.run(&client, streams, format).await,
             Command::Delete { target, consent } => {
@@ -162,10 +163,8 @@ impl<D: Definition> Objects<D> {
                 if D::KIND == ObjectKind::BindingRule {
                     writeln!(streams.err, "warning: {EARLIER_LOGINS}")?;
                 }
-                if format == Format::Table {
-                    return Ok(writeln!(streams.out, "{} {name} deleted", D::COMMAND)?);
-                }
-                Ok(print::data(streams, format, &json!({ "deleted": name }))?)
+                let line = format!("{} {name} deleted", D::COMMAND);
+                print::brief(streams, format, &json!({ "deleted": name }), line)
             }
         }
     }
@@ -409,14 +408,11 @@ fn content(object: &v1::Object) -> Value {
     Value::Object(serde_json::from_str(&object.json).unwrap_or_default())
 }
 
-/// Prints an object. People get its fields that say something, and then the rules of a policy.
-fn show(streams: &mut Streams<'_>, format: Format, content: &Value) -> Result<(), Failure> {
-    if format != Format::Table {
-        return Ok(print::data(streams, format, content)?);
-    }
+/// Prints an object for people: its fields that say something, and then the rules of a policy.
+fn show(streams: &mut Streams<'_>, content: &Value) -> std::io::Result<()> {
     let mut facts = Vec::new();
     add_facts(&mut facts, "", content);
-    print::rows(streams, format, &facts)?;
+    print::rows(streams, Format::Table, &facts)?;
     if let Some(rules) = content["Rules"].as_str() {
         writeln!(streams.out)?;
         for line in rules.lines() {

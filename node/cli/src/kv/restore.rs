@@ -227,14 +227,11 @@ fn print_summary(plan: &Plan, format: Format, streams: &mut Streams<'_>) -> Resu
     let [created, changed, deleted] = ["create", "change", "delete"]
         .map(|verb| plan.changes.iter().filter(|change| change.verb() == verb).count());
     let newer = plan.newer;
-    if format != Format::Table {
-        let summary =
-            json!({ "created": created, "changed": changed, "deleted": deleted, "newer_kept": newer });
-        return Ok(print::data(streams, format, &summary)?);
-    }
+    let summary = json!({ "created": created, "changed": changed, "deleted": deleted, "newer_kept": newer });
     let kept =
         if newer > 0 { format!(", {newer} newer keys kept (--prune removes them)") } else { String::new() };
-    Ok(writeln!(streams.out, "{created} created, {changed} changed, {deleted} deleted{kept}")?)
+    let line = format!("{created} created, {changed} changed, {deleted} deleted{kept}");
+    print::brief(streams, format, &summary, line)
 }
 
 fn keys_in_backup(file: &Path, prefix: &str, streams: &Streams<'_>) -> Result<Vec<v1::KeyValue>, Failure> {

@@ -62,17 +62,9 @@ impl Update {
                 answer => answer?,
             };
         note_if_deferred(streams, index)?;
-        match format {
-            Format::Json | Format::Yaml => {
-                let result = json!({ "id": id, "node": node, "changed": changed, "index": index });
-                print::data(streams, format, &result)?;
-            }
-            Format::Table => {
-                let word = if changed { "updated" } else { "unchanged" };
-                writeln!(streams.out, "{id} {word} on {node}")?;
-            }
-        }
-        Ok(())
+        let word = if changed { "updated" } else { "unchanged" };
+        let result = json!({ "id": id, "node": node, "changed": changed, "index": index });
+        print::brief(streams, format, &result, format_args!("{id} {word} on {node}"))
     }
 
     fn into_request(self) -> v1::UpdateInstanceRequest {
