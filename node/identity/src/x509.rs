@@ -1,10 +1,9 @@
 //! Expiry, subject and signature of certificates, which the TLS library doesn't report.
 
 use rustls::pki_types::CertificateDer;
-use spine_net::x509::{SignedField, signed_part};
+use spine_net::x509::parse;
 pub(crate) use spine_net::x509::{public_key, validity};
 use time::OffsetDateTime;
-use yasna::BERReader;
 
 use crate::key::verifies;
 
@@ -26,24 +25,16 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
 
 /// Last attribute of one type in the subject of a certificate.
 pub(crate) fn subject_attribute(certificate: &CertificateDer<'_>, wanted: &[u64]) -> Option<String> {
-    let mut found = None;
-    let mut read_attribute = |attribute: BERReader<'_, '_>| {
-        let (kind, value) = attribute
-            .read_sequence(|parts| Ok((parts.next().read_oid()?, parts.next().read_tagged_der()?)))?;
-        if kind.components() == wanted {
-            found = value.as_str().map(str::to_owned);
-        }
-        Ok(())
-    };
-    let subject = SignedField::Subject.of(certificate)?;
-    yasna::parse_der(&subject, |reader| reader.read_sequence_of(|set| set.read_set_of(&mut read_attribute)))
-        .ok()?;
-    found.filter(|text| !text.is_empty())
+    let parsed = parse(certificate)?;
+    let attributes = parsed.subject.iter_attributes();
+    let of_type =
+        attributes.filter(|it| it.attr_type().iter().is_some_and(|arcs| arcs.eq(wanted.iter().copied())));
+    of_type.last()?.as_str().ok().filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
 /// Returns true if the holder of this P-256 key has signed the certificate, whether it has expired or not.
 pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, key: &[u8]) -> bool {
-    signed_part(certificate).is_some_and(|(signed, signature)| verifies(key, &signed, &signature))
+    parse(certificate).is_some_and(|it| verifies(key, it.tbs_certificate.as_ref(), &it.signature_value.data))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use rustls::{
 
 use self::verify::AnyCertificate;
 pub use self::{explain::explain_tls, verify::Authorities};
-use crate::x509::SignedField;
+use crate::x509;
 
 /// Cryptography of all TLS connections.
 #[expect(
@@ -99,7 +99,7 @@ pub fn certified_key(
     key: PrivateKeyDer<'static>,
 ) -> Result<CertifiedKey, rustls::Error> {
     let key = crypto_provider().key_provider.load_private_key(key)?;
-    let certified = chain.first().and_then(|own| SignedField::PublicKeyInfo.of(own));
+    let certified = chain.first().and_then(x509::public_key_info);
     let certified = certified.ok_or(rustls::CertificateError::BadEncoding)?;
     if key.public_key().is_some_and(|own| *own != *certified) {
         return Err(InconsistentKeys::KeyMismatch.into());

@@ -172,7 +172,7 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = x509::SignedField::PublicKeyInfo.of(certificate).ok_or(CertificateError::BadEncoding)?;
+        let key = x509::public_key_info(certificate).ok_or(CertificateError::BadEncoding)?;
         crypto::verify_tls13_signature_with_raw_key(message, &key.into(), signed, &ALGORITHMS)
     }
 

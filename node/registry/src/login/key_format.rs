@@ -5,10 +5,7 @@ use base64::{
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
 use serde::Deserialize;
-use spki::{
-    SubjectPublicKeyInfoRef,
-    der::{Decode, Tag, Tagged, asn1::AnyRef},
-};
+use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 
 use crate::jwt::PublicKey;
 
@@ -61,14 +58,17 @@ pub(super) fn from_pem(text: &str) -> Option<PublicKey> {
         return None;
     }
     let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()?;
-    let key = match label {
+    let (rest, key) = match label {
         "RSA PUBLIC KEY" => return Some(PublicKey::RsaDer(der)),
-        "PUBLIC KEY" => SubjectPublicKeyInfoRef::from_der(&der).ok()?,
-        "CERTIFICATE" => key_of_certificate(&der)?,
+        "PUBLIC KEY" => SubjectPublicKeyInfo::from_der(&der).ok()?,
+        "CERTIFICATE" => {
+            X509Certificate::from_der(&der).map(|(rest, it)| (rest, it.tbs_certificate.subject_pki)).ok()?
+        }
         _ => return None,
     };
-    let bits = key.subject_public_key.as_bytes()?.to_vec();
-    match key.algorithm.oid.to_string().as_str() {
+    let bits = key.subject_public_key;
+    let bits = (rest.is_empty() && bits.unused_bits == 0).then(|| bits.data.into_owned())?;
+    match key.algorithm.algorithm.to_id_string().as_str() {
         "1.2.840.113549.1.1.1" => Some(PublicKey::RsaDer(bits)),
         "1.2.840.10045.2.1" => Some(PublicKey::Ecdsa(bits)),
         "1.3.101.112" => Some(PublicKey::Ed25519(bits)),
@@ -76,11 +76,24 @@ pub(super) fn from_pem(text: &str) -> Option<PublicKey> {
     }
 }
 
-/// Key of an X.509 certificate (RFC 5280, 4.1).
-fn key_of_certificate(der: &[u8]) -> Option<SubjectPublicKeyInfoRef<'_>> {
-    let certificate = Vec::<AnyRef<'_>>::from_der(der).ok()?;
-    let signed: Vec<AnyRef<'_>> = certificate.first()?.decode_as().ok()?;
-    // The sequences are the algorithm of the signature, the issuer, the validity, the subject and the key.
-    let mut sequences = signed.into_iter().filter(|field| field.tag() == Tag::Sequence);
-    sequences.nth(4)?.decode_as().ok()
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, PublicKeyData};
+
+    use super::*;
+
+    fn read(label: &str, der: &[u8]) -> Option<PublicKey> {
+        from_pem(&format!("-----BEGIN {label}-----\n{}\n-----END {label}-----", BASE64_STANDARD.encode(der)))
+    }
+
+    #[test]
+    fn a_key_is_read_alone_or_from_a_certificate_unless_it_is_cut_or_followed_by_more() {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let certificate = CertificateParams::default().self_signed(&key).unwrap().der().to_vec();
+        for (label, der) in [("PUBLIC KEY", key.subject_public_key_info()), ("CERTIFICATE", certificate)] {
+            assert!(matches!(read(label, &der), Some(PublicKey::Ecdsa(point)) if point == key.der_bytes()));
+            assert!(read(label, &der[..der.len() - 1]).is_none(), "{label}");
+            assert!(read(label, &[&der[..], &[0]].concat()).is_none(), "{label}");
+        }
+    }
 }
