@@ -111,8 +111,7 @@ async fn holders(client: &Client) -> Result<Vec<(ItemId, Holder)>, Error> {
             add(kind, &[Link::named(&bind_name)], Holder::BindingRule(id.clone()));
         }
     }
-    // A credential that may write policies needn't be one that may read invitations.
-    let invitations = client.identities().invitations().await.unwrap_or_default();
+    let invitations = client.identities().invitations().await?;
     for invitation in invitations.iter().filter(|it| crate::invite::is_open(it)) {
         let links: Vec<_> = invitation.policies.iter().map(|name| Link::named(name)).collect();
         add(Kind::Policy, &links, Holder::Other(format!("invitation {}", invitation.id)));
