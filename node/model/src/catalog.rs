@@ -113,6 +113,6 @@ fn optional<T>(name: &str, parse: fn(&str) -> Result<T, NameError>) -> Result<Op
     (!name.is_empty()).then(|| parse(name)).transpose()
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

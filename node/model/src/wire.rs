@@ -17,7 +17,7 @@ use spine_core::{Check, Endpoint};
 
 pub(crate) use self::check::monitor;
 pub use self::{
-    check::CheckWire,
+    check::{CheckWire, DefinitionWire},
     node::NodeWire,
     service::{AgentServiceWire, CatalogServiceWire, ServiceWire},
 };

@@ -336,6 +336,39 @@ exit 8
 }
 
 #[test]
+fn a_diff_shows_a_check_as_consuls_api_does() {
+    let site = Site::start();
+    let write = |grpc: &str, name: &str, interval: &str, stays: bool| {
+        let checks = json!([
+            {"ID": "a", "GRPC": grpc, "GRPCUseTLS": true, "TLSServerName": name, "Interval": "1h"},
+            {"ID": "b", "HTTP": "http://127.0.0.1:1/", "DisableRedirects": stays, "Interval": interval},
+        ]);
+        let service = json!({"Node": "billing", "Address": "127.0.0.1", "Service": {"Service": "api"}, "Checks": checks});
+        site.write("api.json", service.to_string());
+    };
+    write("127.0.0.1:1/old", "old", "1h", false);
+    site.spine("apply -f ./api.json");
+    assert_eq!(
+        site.spine("apply -f ./api.json --diff"),
+        "0 to create, 0 to change, 0 to remove, 2 unchanged\n"
+    );
+
+    write("127.0.0.1:1/new", "new", "90s", true);
+    let expected = r#"~ external-service billing/api
+    - Checks.a.GRPC = "127.0.0.1:1/old"
+    + Checks.a.GRPC = "127.0.0.1:1/new"
+    - Checks.a.TLSServerName = "old"
+    + Checks.a.TLSServerName = "new"
+    + Checks.b.DisableRedirects = true
+    - Checks.b.Interval = "1h0m0s"
+    + Checks.b.Interval = "1m30s"
+0 to create, 1 to change, 0 to remove, 1 unchanged
+exit 8
+"#;
+    assert_eq!(site.spine("apply -f ./api.json --diff"), expected);
+}
+
+#[test]
 fn a_diff_compares_no_secret_that_is_hidden_from_its_credential() {
     let site = Site::start();
     let write = |issuer: &str| {

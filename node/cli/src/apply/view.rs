@@ -1,12 +1,12 @@
 //! Views: the content of an item as JSON, in the same form for files and for the cluster. A view has nothing
 //! that the cluster assigns, so two items are equal if their views are.
 
-use std::time::Duration;
-
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Map, Value, json};
-use spine_client::proto::{self as v1, check_definition::Kind as Probe};
+use spine_client::proto as v1;
 use spine_core::ConfigEntry;
+use spine_model::{catalog::CheckBody, config_entry::fields, wire::DefinitionWire};
+use spine_native::registration::decode;
 
 use crate::HIDDEN;
 
@@ -20,7 +20,7 @@ pub(super) fn object(mut fields: Map<String, Value>) -> Value {
 }
 
 pub(super) fn config_entry(entry: &ConfigEntry) -> Value {
-    let mut fields: Map<_, _> = serde_json::from_str(&entry.text).unwrap_or_default();
+    let mut fields = fields(entry);
     // An entry that couldn't be decoded has its kind among the fields.
     fields.remove("Kind");
     fields.insert("Name".to_owned(), (*entry.name).into());
@@ -79,49 +79,17 @@ pub(super) fn instance<'a>(
     })
 }
 
+/// View of a check: its `Definition` in Consul's API, with its name, its notes and the target of an alias.
 fn check(check: &v1::CheckDefinition) -> Value {
-    let (mut view, pace) = match &check.kind {
-        None | Some(Probe::External(_)) => (json!({}), None),
-        Some(Probe::Alias(alias)) => (json!({"AliasService": alias.instance, "AliasNode": alias.node}), None),
-        Some(Probe::TtlMs(ttl)) => (json!({"TTL": duration(*ttl)}), None),
-        Some(Probe::Http(probe)) => {
-            let headers: Value = probe.headers.iter().map(|line| json!([line.name, line.value])).collect();
-            let view = json!({
-                "HTTP": probe.url, "Method": probe.method, "Header": headers, "Body": probe.body,
-                "DisableRedirects": !probe.follow_redirects,
-                "TLSSkipVerify": probe.tls_skip_verify, "TLSServerName": probe.tls_server_name,
-            });
-            (view, probe.pace)
-        }
-        Some(Probe::Tcp(probe)) => {
-            let view = json!({
-                "TCP": probe.address, "TCPUseTLS": probe.tls,
-                "TLSSkipVerify": probe.tls_skip_verify, "TLSServerName": probe.tls_server_name,
-            });
-            (view, probe.pace)
-        }
-        Some(Probe::Grpc(probe)) => {
-            let view = json!({
-                "GRPC": probe.address, "GRPCService": probe.service, "GRPCUseTLS": probe.tls,
-                "TLSSkipVerify": probe.tls_skip_verify, "TLSServerName": probe.tls_server_name,
-            });
-            (view, probe.pace)
-        }
-    };
-    let (pace, thresholds) = (pace.unwrap_or_default(), check.thresholds.unwrap_or_default());
+    // The checks of files can be decoded, so one that can't differs from all of them.
+    let decoded = decode::check(check.clone(), None, None);
+    let body = decoded.map_or_default(|(definition, details)| CheckBody::of(&definition, &details));
+    let mut view = json!(DefinitionWire(&body));
     view["Name"] = check.name.as_str().into();
-    view["Notes"] = check.notes.as_str().into();
-    view["Interval"] = duration(pace.interval_ms);
-    view["Timeout"] = duration(pace.timeout_ms);
-    view["DeregisterCriticalServiceAfter"] = duration(check.deregister_after_ms);
-    view["SuccessBeforePassing"] = thresholds.success_before_passing.into();
-    view["FailuresBeforeWarning"] = thresholds.failures_before_warning.into();
-    view["FailuresBeforeCritical"] = thresholds.failures_before_critical.into();
+    view["Notes"] = body.notes.into();
+    view["AliasService"] = body.alias_service.into();
+    view["AliasNode"] = body.alias_node.into();
     view
-}
-
-fn duration(ms: u64) -> Value {
-    (ms > 0).then(|| humantime::format_duration(Duration::from_millis(ms)).to_string()).into()
 }
 
 fn locality(locality: &v1::Locality) -> Value {

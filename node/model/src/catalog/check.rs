@@ -153,7 +153,7 @@ impl CheckBody {
 
     /// Check whose conversion gives this definition, if there is one.
     pub fn of(definition: &CheckDefinition, details: &CheckDetails) -> Self {
-        let common = Self {
+        Self {
             check_id: definition.id.to_string(),
             name: definition.name.to_string(),
             notes: definition.notes.to_string(),
@@ -161,13 +161,23 @@ impl CheckBody {
             service_id: definition.service.as_ref().map_or("", InstanceId::as_str).to_owned(),
             alias_service: details.alias_service.as_ref().map_or("", InstanceId::as_str).to_owned(),
             alias_node: details.alias_node.as_ref().map_or("", NodeName::as_str).to_owned(),
-            tls_skip_verify: details.tls_skip_verify,
-            tls_server_name: details.tls_server_name.to_string(),
+            ..Self::of_behaviour(definition, details)
+        }
+    }
+
+    /// The part of [`of`](Self::of) that says how the check is run, without its names and its status.
+    pub(crate) fn of_behaviour(definition: &CheckDefinition, details: &CheckDetails) -> Self {
+        let common = Self {
             deregister_critical_service_after: definition.deregister_after.map_or_default(Into::into),
             success_before_passing: definition.thresholds.success_before_passing,
             failures_before_warning: definition.thresholds.failures_before_warning,
             failures_before_critical: definition.thresholds.failures_before_critical,
             ..Self::default()
+        };
+        let with_tls = |body| Self {
+            tls_skip_verify: details.tls_skip_verify,
+            tls_server_name: details.tls_server_name.to_string(),
+            ..body
         };
         let (body, pace) = match &definition.kind {
             CheckKind::External => return common,
@@ -185,13 +195,14 @@ impl CheckBody {
                 };
                 (body, probe.pace)
             }
-            CheckKind::Tcp(probe) => {
-                (Self { tcp: probe.address.to_string(), tcp_use_tls: probe.tls, ..common }, probe.pace)
-            }
+            CheckKind::Tcp(probe) => (
+                with_tls(Self { tcp: probe.address.to_string(), tcp_use_tls: probe.tls, ..common }),
+                probe.pace,
+            ),
             CheckKind::Grpc(GrpcProbe { address, service, tls, pace }) => {
                 let grpc =
                     if service.is_empty() { address.to_string() } else { format!("{address}/{service}") };
-                (Self { grpc, grpc_use_tls: *tls, ..common }, *pace)
+                (with_tls(Self { grpc, grpc_use_tls: *tls, ..common }), *pace)
             }
         };
         Self { interval: pace.interval.into(), timeout: pace.timeout.into(), ..body }

@@ -1,11 +1,14 @@
 //! JSON form of a check.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer, ser::SerializeMap};
 use spine_core::{Check, CheckKind, GrpcProbe, HttpProbe, Instance, Pace, TcpProbe, Ttl, query::CheckView};
 
-use crate::{catalog::CheckBody, duration::GoDuration};
+use crate::{
+    catalog::{CheckBody, is_default},
+    duration::GoDuration,
+};
 
 /// Check.
 #[derive(Debug, Serialize)]
@@ -105,7 +108,7 @@ fn monitor_kind(definition: &serde_json::Value) -> &'static str {
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 enum ShownDefinition<'a> {
-    Own(Box<DefinitionWire<'a>>),
+    Own(#[serde(serialize_with = "own_definition")] &'a Check),
     Monitor(serde_json::Value),
 }
 
@@ -114,37 +117,18 @@ impl<'a> ShownDefinition<'a> {
         let monitor = Some(&check.details.monitor).filter(|monitor| !monitor.is_empty());
         match monitor.and_then(|monitor| serde_json::from_str(monitor).ok()) {
             Some(monitor) => Self::Monitor(monitor),
-            None => Self::Own(Box::new(DefinitionWire::of(check))),
+            None => Self::Own(check),
         }
     }
 }
 
+fn own_definition<S: Serializer>(check: &Check, serializer: S) -> Result<S::Ok, S::Error> {
+    DefinitionWire(&CheckBody::of_behaviour(&check.definition, &check.details)).serialize(serializer)
+}
+
 /// Definition for an external monitor, as JSON with Consul's names.
 pub(crate) fn monitor(body: &CheckBody) -> String {
-    let text = |duration: GoDuration| (duration != GoDuration::default()).then(|| duration.to_string());
-    let definition = DefinitionWire {
-        interval: text(body.interval),
-        timeout: text(body.timeout),
-        deregister_critical_service_after: text(body.deregister_critical_service_after),
-        ttl: text(body.ttl),
-        http: &body.http,
-        header: (!body.header.is_empty()).then_some(&body.header),
-        method: &body.method,
-        body: &body.body,
-        tls_server_name: &body.tls_server_name,
-        tls_skip_verify: body.tls_skip_verify,
-        disable_redirects: body.disable_redirects,
-        tcp: &body.tcp,
-        tcp_use_tls: body.tcp_use_tls,
-        grpc: body.grpc.clone(),
-        grpc_use_tls: body.grpc_use_tls,
-        udp: &body.udp,
-        os_service: &body.os_service,
-        success_before_passing: body.success_before_passing,
-        failures_before_warning: body.failures_before_warning,
-        failures_before_critical: body.failures_before_critical,
-    };
-    serde_json::to_string(&definition).expect("the wire types have string keys and write to memory")
+    serde_json::to_string(&DefinitionWire(body)).expect("the wire types have string keys and write to memory")
 }
 
 fn definition_pace(kind: &CheckKind) -> Option<Pace> {
@@ -160,111 +144,42 @@ fn go(ttl: Ttl) -> String {
     GoDuration::from(ttl).to_string()
 }
 
-/// Definition of a check. Fields without a value are omitted.
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-#[expect(clippy::struct_excessive_bools, reason = "Consul's fields")]
-struct DefinitionWire<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    interval: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    timeout: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deregister_critical_service_after: Option<String>,
-    #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
-    ttl: Option<String>,
-    #[serde(rename = "HTTP", skip_serializing_if = "str::is_empty")]
-    http: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<&'a BTreeMap<Arc<str>, Vec<Arc<str>>>>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    method: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    body: &'a str,
-    #[serde(rename = "TLSServerName", skip_serializing_if = "str::is_empty")]
-    tls_server_name: &'a str,
-    #[serde(rename = "TLSSkipVerify", skip_serializing_if = "is_false")]
-    tls_skip_verify: bool,
-    #[serde(skip_serializing_if = "is_false")]
-    disable_redirects: bool,
-    #[serde(rename = "TCP", skip_serializing_if = "str::is_empty")]
-    tcp: &'a str,
-    #[serde(rename = "TCPUseTLS", skip_serializing_if = "is_false")]
-    tcp_use_tls: bool,
-    #[serde(rename = "GRPC", skip_serializing_if = "String::is_empty")]
-    grpc: String,
-    #[serde(rename = "GRPCUseTLS", skip_serializing_if = "is_false")]
-    grpc_use_tls: bool,
-    #[serde(rename = "UDP", skip_serializing_if = "str::is_empty")]
-    udp: &'a str,
-    #[serde(rename = "OSService", skip_serializing_if = "str::is_empty")]
-    os_service: &'a str,
-    #[serde(skip_serializing_if = "is_zero")]
-    success_before_passing: u32,
-    #[serde(skip_serializing_if = "is_zero")]
-    failures_before_warning: u32,
-    #[serde(skip_serializing_if = "is_zero")]
-    failures_before_critical: u32,
-}
+/// Field `Definition` of a check. Fields without a value are omitted. The definition of an external monitor is
+/// stored in this form, so the order of the fields must stay.
+#[derive(Debug)]
+pub struct DefinitionWire<'a>(pub &'a CheckBody);
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "the form that serde calls")]
-fn is_false(flag: &bool) -> bool {
-    !flag
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "the form that serde calls")]
-fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
-impl<'a> DefinitionWire<'a> {
-    fn of(check: &'a Check) -> Self {
-        let definition = &check.definition;
-        let pace = definition_pace(&definition.kind);
-        let common = Self {
-            interval: pace.map(|pace| go(pace.interval)),
-            timeout: pace.map(|pace| go(pace.timeout)),
-            deregister_critical_service_after: definition.deregister_after.map(go),
-            success_before_passing: definition.thresholds.success_before_passing,
-            failures_before_warning: definition.thresholds.failures_before_warning,
-            failures_before_critical: definition.thresholds.failures_before_critical,
-            ..Self::default()
-        };
-        match &definition.kind {
-            CheckKind::External => common,
-            CheckKind::Ttl(ttl) => Self { ttl: Some(go(*ttl)), ..common },
-            CheckKind::Http(probe) => Self {
-                http: &probe.url,
-                header: (!probe.header.is_empty()).then_some(&probe.header),
-                method: &probe.method,
-                body: &probe.body,
-                tls_server_name: &probe.tls_server_name,
-                tls_skip_verify: probe.tls_skip_verify,
-                disable_redirects: probe.disable_redirects,
-                ..common
-            },
-            CheckKind::Tcp(probe) => Self {
-                tcp: &probe.address,
-                tcp_use_tls: probe.tls,
-                tls_server_name: &check.details.tls_server_name,
-                tls_skip_verify: check.details.tls_skip_verify,
-                ..common
-            },
-            CheckKind::Grpc(probe) => Self {
-                grpc: grpc_target(probe),
-                grpc_use_tls: probe.tls,
-                tls_server_name: &check.details.tls_server_name,
-                tls_skip_verify: check.details.tls_skip_verify,
-                ..common
-            },
-        }
+impl Serialize for DefinitionWire<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (body, mut map) = (self.0, serializer.serialize_map(None)?);
+        add(&mut map, "Interval", &body.interval)?;
+        add(&mut map, "Timeout", &body.timeout)?;
+        add(&mut map, "DeregisterCriticalServiceAfter", &body.deregister_critical_service_after)?;
+        add(&mut map, "TTL", &body.ttl)?;
+        add(&mut map, "HTTP", &body.http)?;
+        add(&mut map, "Header", &body.header)?;
+        add(&mut map, "Method", &body.method)?;
+        add(&mut map, "Body", &body.body)?;
+        add(&mut map, "TLSServerName", &body.tls_server_name)?;
+        add(&mut map, "TLSSkipVerify", &body.tls_skip_verify)?;
+        add(&mut map, "DisableRedirects", &body.disable_redirects)?;
+        add(&mut map, "TCP", &body.tcp)?;
+        add(&mut map, "TCPUseTLS", &body.tcp_use_tls)?;
+        add(&mut map, "GRPC", &body.grpc)?;
+        add(&mut map, "GRPCUseTLS", &body.grpc_use_tls)?;
+        add(&mut map, "UDP", &body.udp)?;
+        add(&mut map, "OSService", &body.os_service)?;
+        add(&mut map, "SuccessBeforePassing", &body.success_before_passing)?;
+        add(&mut map, "FailuresBeforeWarning", &body.failures_before_warning)?;
+        add(&mut map, "FailuresBeforeCritical", &body.failures_before_critical)?;
+        map.end()
     }
 }
 
-fn grpc_target(probe: &GrpcProbe) -> String {
-    if probe.service.is_empty() {
-        probe.address.to_string()
-    } else {
-        format!("{}/{}", probe.address, probe.service)
-    }
+fn add<M: SerializeMap, T: Default + PartialEq + Serialize>(
+    map: &mut M,
+    name: &str,
+    value: &T,
+) -> Result<(), M::Error> {
+    if is_default(value) { Ok(()) } else { map.serialize_entry(name, value) }
 }
