@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use spine_client::{Client, Mesh, proto as v1};
 use spine_core::{ConfigEntry, ConfigKind, stored::ConfigChange};
-use spine_model::config_entry::{self, edit::Editable};
+use spine_model::config_entry::{self, Editable};
 
 use super::{
     Connection, Format, Printing, Streams,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::Args;
 use spine_client::{Client, Error, Mesh, proto as v1};
-use spine_model::config_entry::edit::{Editable, Resolver, Splitter, check_sum};
+use spine_model::config_entry::{Editable, Resolver, Splitter, edit::check_sum};
 use spine_proto::split::ends_with_versions;
 
 use self::{

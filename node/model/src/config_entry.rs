@@ -1,15 +1,14 @@
-//! Config entries: their reader, the checks of their content, and the types through which proxies read them.
-//! The core checks what discovery chains depend on.
+//! Config entries: their reader, the checks of their content, and one structure for each kind. The core checks what
+//! discovery chains depend on.
 //!
 //! ```text
-//! JSON, or a file's blocks ──► names ──► check, chain_part ──► ConfigEntry
-//!                                                                  │ its text
-//!                                  settings, permissions, gateway ◄┴► edit, ignored_fields
+//! JSON, or a file's blocks ──► names ──► the kind's structure, check ──► ConfigEntry
+//!                                                                            │ its text
+//!                      proxies, editors, ignored_fields ◄── the kind's structure
 //! ```
 //!
 //! Unlike other objects, an entry is stored as JSON, with the fields that Spine doesn't use.
 
-mod chain_part;
 mod check;
 mod dormant;
 pub mod edit;
@@ -18,8 +17,10 @@ mod ignored;
 pub mod mesh;
 mod names;
 pub mod permissions;
+mod resolver;
 pub mod secrets;
 pub mod settings;
+mod splitter;
 #[cfg(test)]
 mod tests;
 
@@ -32,8 +33,12 @@ use spine_core::stored::{ChainPart, ConfigEntry, ConfigKind};
 pub use self::{
     check::Check,
     dormant::dormant_fields,
+    edit::Editable,
     ignored::ignored_fields,
     names::{fields_of_block, is_opaque},
+    permissions::{Intentions, Source},
+    resolver::{Failover, Resolver, Subset, Target},
+    splitter::{Split, Splitter},
 };
 use self::{
     gateway::{Gateway, JwtProvider},
@@ -136,11 +141,8 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
             };
             entry.part = protocol_part(&protocol.to_ascii_lowercase())?;
         }
-        ConfigKind::ServiceResolver => entry.part = chain_part::resolver(read(fields)?)?,
-        ConfigKind::ServiceSplitter => {
-            entry.part = chain_part::splitter(read(fields)?)?;
-            read::<settings::Splitter>(fields)?;
-        }
+        ConfigKind::ServiceResolver => entry.part = resolver::chain_part(read(fields)?)?,
+        ConfigKind::ServiceSplitter => entry.part = splitter::chain_part(fields)?,
         ConfigKind::ServiceRouter => entry.part = check::route::router(read(fields)?)?,
         ConfigKind::ServiceIntentions => entry.intentions = check::intentions::decode(&entry.name, fields)?,
         ConfigKind::IngressGateway => read::<Gateway>(fields)?.check().map_err(Error::Invalid)?,

@@ -21,7 +21,7 @@ use spine_core::{
     stored::{ChainNode, ChainResolver, ChainSplit, ChainTarget, ConfigEntry, DiscoveryChain},
 };
 use spine_model::{
-    config_entry::edit::{Editable, Splitter},
+    config_entry::{Editable, Splitter},
     filter::SubsetFilter,
 };
 use spine_proto::split::{self, Caller, Receivers, SharedVersions, SplitState};

@@ -5,7 +5,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use spine_client::{Client, proto as v1};
-use spine_model::config_entry::edit::{Editable, Intentions, Source};
+use spine_model::config_entry::{Editable, Intentions, Source};
 
 use super::verdict;
 use crate::{

@@ -12,7 +12,7 @@ use std::{
 
 use spine_client::{Client, Error, proto as v1};
 use spine_core::{CheckId, Ttl};
-use spine_model::config_entry::edit::{Resolver, Splitter};
+use spine_model::config_entry::{Resolver, Splitter};
 use spine_replica::world::clock::{Clock, OsClock};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -86,10 +86,9 @@ impl Cluster {
         }
         let mut splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
         let resolver = EditedEntry::<Resolver>::read(mesh, service).await?.content;
-        let default =
-            resolver.other.get("DefaultSubset").and_then(|it| it.as_str()).filter(|it| !it.is_empty());
-        if let Some(version) = default.filter(|_| splitter.content.splits.is_empty()) {
-            entries::set_shares(&mut splitter.content, &[Share { version: version.into(), percent: 100.0 }]);
+        if !resolver.default_subset.is_empty() && splitter.content.splits.is_empty() {
+            let all = Share { version: resolver.default_subset.clone(), percent: 100.0 };
+            entries::set_shares(&mut splitter.content, &[all]);
         }
         let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
         let progress =

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use spine_client::proto as v1;
-use spine_model::config_entry::edit::Splitter;
+use spine_model::config_entry::Splitter;
 use spine_proto::version::will_do;
 
 use super::{Rollout, listed};

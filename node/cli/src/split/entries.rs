@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use spine_client::{Client, Mesh};
-use spine_model::config_entry::edit::{ProxyDefaults, Resolver, ServiceDefaults, Splitter, Subset};
 pub(crate) use spine_model::config_entry::edit::{percent, version};
+use spine_model::config_entry::{Resolver, Splitter, Subset, settings};
 use spine_proto::split::{ENDS_WITH_VERSIONS, LOOKUPS};
 
 use crate::{Streams, config::EditedEntry, exit::Failure, print::Row};
@@ -73,8 +73,8 @@ pub(crate) async fn ensure_protocol(
     steers_lookups: bool,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let mut own = EditedEntry::<ServiceDefaults>::read(&client.mesh, service).await?;
-    let global = EditedEntry::<ProxyDefaults>::read(&client.mesh, "global").await?;
+    let mut own = EditedEntry::<settings::ServiceDefaults>::read(&client.mesh, service).await?;
+    let global = EditedEntry::<settings::ProxyDefaults>::read(&client.mesh, "global").await?;
     let present =
         if own.content.protocol.is_empty() { global.content.protocol() } else { &own.content.protocol };
     let has_sidecars = has_sidecars(client, service).await;

@@ -1,7 +1,7 @@
 //! Versions of a split, compared with the registered instances.
 
 use spine_client::{Client, proto as v1};
-use spine_model::{config_entry::edit::Resolver, says_nothing};
+use spine_model::config_entry::Resolver;
 use spine_proto::split::{self, Caller, Receivers, SharedVersions, SplitState};
 
 use super::entries::{Share, filter_in};
@@ -46,7 +46,7 @@ impl Versions {
         if empty.len() < with_share().count() {
             return Ok(Some(Self { empty, fallback: None }));
         }
-        if resolver.other.get("Failover").is_some_and(|it| !says_nothing(it)) {
+        if !resolver.failover.is_empty() {
             return Ok(Some(Self { empty, fallback: Some(Fallback::Failover) }));
         }
         let named: Vec<_> = shares.iter().map(|share| filter_in(&resolver, &share.version)).collect();

@@ -13,10 +13,7 @@ use spine_core::{
     mesh::CaUpdate,
     stored::{ChainOptions, ConfigChange, ConfigKey},
 };
-use spine_model::config_entry::{
-    self,
-    edit::{Editable, Intentions, Splitter},
-};
+use spine_model::config_entry::{self, Editable, Intentions, Splitter};
 use spine_proto::{
     split::VersionShares,
     v1::{self, mesh_server::Mesh},

@@ -103,7 +103,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::config_entry::{decode, gateway::Gateway, mesh::Mesh, settings::Resolver};
+    use crate::config_entry::{Resolver, decode, gateway::Gateway, mesh::Mesh};
 
     /// The entry as this release stores it, and as release 0.5.0 did.
     fn new_and_old(entry: &Value) -> [ConfigEntry; 2] {

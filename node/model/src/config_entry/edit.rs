@@ -1,15 +1,20 @@
-//! Entries that a program reads, changes and writes back.
+//! Structures that a program reads from an entry, changes and writes back.
 //!
-//! Reading can't fail, and nothing is lost: a field that a type lacks, or whose value has another type, stays in
-//! `other`. Writing leaves empty fields out.
+//! One declaration in [`objects!`] gives a structure two ways to be read, and one to be written:
+//!
+//! | way | used for | unknown field | value of another type |
+//! |---|---|---|---|
+//! | `Deserialize` | validating a new entry, and finding its fields without effect | skipped | error |
+//! | `From<Fields>` | a stored entry, which an older release may have checked less | stays in `other` | stays in `other` |
+//! | `Into<Fields>` | writing it back, without its empty fields | written | written |
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::{Number, Value, json};
 use spine_core::ConfigKind;
 
-use super::{Fields, permissions::Permission, settings::PROTOCOL};
+use super::{Fields, permissions::Permission};
 use crate::names::is_same;
 
 /// Content of the entries of one kind.
@@ -34,154 +39,81 @@ pub trait Editable: Default + From<Fields> + Into<Fields> {
 }
 
 /// Declares structures with the names of their fields in JSON, and the kind of those that are whole entries.
-macro_rules! editable {
-    ($($(#[$doc:meta])* $name:ident $(of $kind:ident)? { $($(#[$about:meta])* $field:ident: $type:ty = $key:literal,)* })*) => {$(
+///
+/// A field below `[read only]` also stays in `other`, and is written back from there, exactly as it was stored.
+macro_rules! objects {
+    ($($(#[$doc:meta])* $vis:vis struct $name:ident $(of $kind:ident)? {
+        $($(#[$about:meta])* $field:ident: $type:ty = $key:literal,)*
+        $([read only] $($(#[$about_read:meta])* $read:ident: $read_type:ty = $read_key:literal,)*)?
+    })*) => {$(
         $(#[$doc])*
-        #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-        #[serde(from = "Fields", into = "Fields")]
-        pub struct $name {
-            $($(#[$about])* pub $field: $type,)*
+        #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+        #[serde(default, into = "Fields")]
+        $vis struct $name {
+            $($(#[$about])* #[serde(rename = $key)] $vis $field: $type,)*
+            $($($(#[$about_read])* #[serde(rename = $read_key)] $vis $read: $read_type,)*)?
             /// All other fields.
-            pub other: Fields,
+            #[serde(skip)]
+            $vis other: Fields,
         }
 
         impl From<Fields> for $name {
             fn from(mut other: Fields) -> Self {
-                Self { $($field: take(&mut other, $key),)* other }
+                $($(let $read = edit::read_one::<Self>(&other, $read_key).$read;)*)?
+                Self { $($field: edit::take(&mut other, $key),)* $($($read,)*)? other }
             }
         }
 
         impl From<$name> for Fields {
-            fn from($name { $($field,)* mut other }: $name) -> Self {
-                $(put(&mut other, $key, json!($field));)*
+            fn from($name { $($field,)* mut other, .. }: $name) -> Self {
+                $(edit::put(&mut other, $key, serde_json::json!($field));)*
                 other
             }
         }
 
-        $(impl Editable for $name {
-            const KIND: ConfigKind = ConfigKind::$kind;
+        impl edit::Lenient for $name {
+            fn read(value: &serde_json::Value) -> Option<Self> {
+                value.as_object().cloned().map(Self::from)
+            }
+        }
+
+        $(impl edit::Editable for $name {
+            const KIND: spine_core::ConfigKind = spine_core::ConfigKind::$kind;
         })?
     )*};
 }
+pub(super) use objects;
 
-editable! {
-    /// Intentions for one destination.
-    Intentions of ServiceIntentions {
-        /// Callers.
-        sources: Vec<Source> = "Sources",
-        /// Metadata.
-        meta: BTreeMap<String, String> = "Meta",
-    }
-
-    /// Decision about the calls from one service.
-    Source {
-        /// Service that calls, or `*`.
-        name: String = "Name",
-        /// `allow` or `deny`. Empty if the permissions decide.
-        action: String = "Action",
-        /// Decisions about single requests.
-        permissions: Vec<Permission> = "Permissions",
-        /// Description.
-        description: String = "Description",
-        /// Rank among the intentions that match a call. The cluster sets it.
-        precedence: Option<u32> = "Precedence",
-        /// Always `consul`. The cluster sets it.
-        source_type: String = "Type",
-    }
-
-    /// Split of a service's requests.
-    Splitter of ServiceSplitter {
-        /// Shares.
-        splits: Vec<Split> = "Splits",
-        /// Metadata.
-        meta: BTreeMap<String, String> = "Meta",
-    }
-
-    /// Share of a split.
-    Split {
-        /// Share in percent.
-        weight: Option<Number> = "Weight",
-        /// Service that gets it. Empty for that of the split.
-        service: String = "Service",
-        /// Subset of its instances. Empty for the default one.
-        subset: String = "ServiceSubset",
-        /// Changes of a request's headers.
-        request_headers: Option<HeaderChanges> = "RequestHeaders",
-        /// Changes of a response's headers.
-        response_headers: Option<HeaderChanges> = "ResponseHeaders",
-    }
-
-    /// Changes of headers.
-    HeaderChanges {
-        /// Values that are added to those of a header.
-        add: BTreeMap<String, String> = "Add",
-        /// Values that replace those of a header.
-        set: BTreeMap<String, String> = "Set",
-        /// Headers that are removed.
-        remove: Vec<String> = "Remove",
-    }
-
-    /// Instances that stand for a service.
-    Resolver of ServiceResolver {
-        /// Subsets by name.
-        subsets: BTreeMap<String, Subset> = "Subsets",
-    }
-
-    /// Subset of a service's instances.
-    Subset {
-        /// Filter expression. Empty for all.
-        filter: String = "Filter",
-    }
-
-    /// Settings of one service.
-    ServiceDefaults of ServiceDefaults {
-        /// Protocol. Empty if it isn't set.
-        protocol: String = "Protocol",
-    }
-
-    /// Settings of all services.
-    ProxyDefaults of ProxyDefaults {
-        /// Settings of proxies.
-        config: Fields = "Config",
+/// Type of a field. The [`objects!`] within its value keep their other fields.
+pub(super) trait Lenient: DeserializeOwned {
+    /// Reads a stored value. `None` if it has another type.
+    fn read(value: &Value) -> Option<Self> {
+        Self::deserialize(value).ok()
     }
 }
 
-impl Splitter {
-    /// Key in the metadata while `spine rollout` is under way.
-    pub const ROLLOUT: &str = "spine-rollout";
+impl Lenient for String {}
+impl Lenient for u32 {}
+impl Lenient for Number {}
+impl Lenient for Fields {}
+// A condition is read whole or not at all: without a part, it would match more requests.
+impl Lenient for Permission {}
 
-    /// Replaces the shares, which are given by [name](Split::name) and in percent. Each keeps its other fields, such
-    /// as changes of headers.
-    pub fn set_shares<'a>(&mut self, shares: impl IntoIterator<Item = (&'a str, f64)>) {
-        let splits = shares.into_iter().map(|(name, percent)| {
-            let before = self.splits.iter().find(|split| split.name() == name);
-            let new = || Split { subset: name.to_owned(), ..Split::default() };
-            Split { weight: Number::from_f64(percent), ..before.cloned().unwrap_or_else(new) }
-        });
-        self.splits = splits.collect();
+impl<T: Lenient> Lenient for Option<T> {
+    fn read(value: &Value) -> Option<Self> {
+        if value.is_null() { Some(None) } else { T::read(value).map(Some) }
     }
 }
 
-impl Split {
-    /// Name of its subset, after `SERVICE/` if it names a service.
-    pub fn name(&self) -> String {
-        if self.service.is_empty() {
-            self.subset.clone()
-        } else {
-            format!("{}/{}", self.service, self.subset)
-        }
-    }
-
-    /// Share in percent.
-    pub fn percent(&self) -> f64 {
-        self.weight.as_ref().and_then(Number::as_f64).unwrap_or_default()
+impl<T: Lenient> Lenient for Vec<T> {
+    fn read(value: &Value) -> Option<Self> {
+        value.as_array()?.iter().map(T::read).collect()
     }
 }
 
-impl ProxyDefaults {
-    /// Protocol of the services that have none of their own. Empty if it isn't set.
-    pub fn protocol(&self) -> &str {
-        self.config.get(PROTOCOL).and_then(Value::as_str).unwrap_or_default()
+impl<T: Lenient> Lenient for BTreeMap<String, T> {
+    fn read(value: &Value) -> Option<Self> {
+        value.as_object()?.iter().map(|(key, value)| Some((key.clone(), T::read(value)?))).collect()
     }
 }
 
@@ -210,13 +142,18 @@ pub fn check_sum(shares: impl IntoIterator<Item = f64>) -> Result<(), String> {
 }
 
 /// Takes a field out of an object, if it has the right type.
-fn take<T: DeserializeOwned + Default>(fields: &mut Fields, name: &str) -> T {
-    let value = fields.get(name).and_then(|value| T::deserialize(value).ok());
+pub(super) fn take<T: Lenient + Default>(fields: &mut Fields, name: &str) -> T {
+    let value = fields.get(name).and_then(T::read);
     value.inspect(|_| drop(fields.remove(name))).unwrap_or_default()
 }
 
+/// Reads a structure from one field of an object, so that a wrong value in another one doesn't matter.
+pub(super) fn read_one<T: DeserializeOwned + Default>(fields: &Fields, name: &str) -> T {
+    fields.get(name).and_then(|value| T::deserialize(json!({name: value})).ok()).unwrap_or_default()
+}
+
 /// Sets a field unless the value is empty. It replaces all spellings of its name.
-fn put(fields: &mut Fields, name: &str, value: Value) {
+pub(super) fn put(fields: &mut Fields, name: &str, value: Value) {
     if ![json!(null), json!(""), json!([]), json!({})].contains(&value) {
         fields.retain(|other, _| !is_same(name, other));
         fields.insert(name.to_owned(), value);

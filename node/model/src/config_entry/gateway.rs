@@ -175,7 +175,7 @@ pub struct ExternalAuthorization {
 }
 
 /// Fields of an object that Spine doesn't know.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherFields(BTreeMap<String, Value>);
 
 impl OtherFields {

@@ -8,11 +8,10 @@ use serde_json::Value;
 use spine_core::{ConfigEntry, ConfigKind};
 
 use super::{
-    chain_part::{ResolverBody, SplitterBody},
+    Resolver, Splitter,
     gateway::{Gateway, JwtProvider, OtherFields},
     mesh::Mesh,
-    permissions::Intentions,
-    settings::{IDLE_TIMEOUT, PROTOCOL, Router, ServiceDefaults},
+    settings::{IDLE_TIMEOUT, PROTOCOL, ProxyDefaults, Router, ServiceDefaults},
 };
 use crate::{Ignored, Reader, syntax::Node};
 
@@ -20,33 +19,22 @@ use crate::{Ignored, Reader, syntax::Node};
 #[derive(Default, Deserialize)]
 struct Unused {}
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ProxyDefaults {
-    #[serde(rename = "Config")]
-    _config: Unused,
-}
-
 /// Fields of a decoded entry that have no effect. Empty ones don't count, nor do those for people, such as
 /// `Meta`.
 pub fn ignored_fields(entry: &ConfigEntry) -> Ignored {
     let mut fields = super::fields(entry);
     fields.remove("Meta");
-    // These are read by their names.
-    match (entry.kind, fields.get_mut("Config")) {
-        (ConfigKind::ServiceDefaults, _) => drop(fields.remove("Protocol")),
-        (ConfigKind::ProxyDefaults, Some(Value::Object(config))) => {
-            config.retain(|key, _| key != PROTOCOL && key != IDLE_TIMEOUT);
-        }
+    match entry.kind {
+        ConfigKind::ProxyDefaults => return of_proxy_defaults(fields.into()),
+        // A source with a field without effect is refused.
+        ConfigKind::ServiceIntentions => drop(fields.remove("Sources")),
         _ => {}
     }
     let node = &Value::Object(fields).into();
     match entry.kind {
         ConfigKind::ServiceDefaults => read::<ServiceDefaults>(node).1,
-        ConfigKind::ProxyDefaults => read::<ProxyDefaults>(node).1,
-        ConfigKind::ServiceResolver => read::<ResolverBody>(node).1,
-        ConfigKind::ServiceSplitter => read::<SplitterBody>(node).1,
-        ConfigKind::ServiceIntentions => read::<Intentions>(node).1,
+        ConfigKind::ServiceResolver => read::<Resolver>(node).1,
+        ConfigKind::ServiceSplitter => read::<Splitter>(node).1,
         ConfigKind::Mesh => read::<Mesh>(node).1,
         ConfigKind::ServiceRouter => of_router(read(node)),
         ConfigKind::IngressGateway => of_gateway(read(node)),
@@ -61,6 +49,14 @@ pub fn ignored_fields(entry: &ConfigEntry) -> Ignored {
 
 fn read<T: DeserializeOwned + Default>(node: &Node) -> (T, Ignored) {
     Reader::LENIENT.read(node).unwrap_or_default()
+}
+
+/// The keys of `Config` belong to the author, and are read by their exact names.
+fn of_proxy_defaults(ProxyDefaults { mut config, other }: ProxyDefaults) -> Ignored {
+    config.retain(|key, _| key != PROTOCOL && key != IDLE_TIMEOUT);
+    let mut ignored = read::<Unused>(&Value::Object(other).into()).1;
+    ignored.add_below(|| "Config".into(), read::<Unused>(&Value::Object(config).into()).1);
+    ignored
 }
 
 /// Query parameters share their type with headers, but can't be inverted.

@@ -1,16 +1,41 @@
-//! Permissions of intentions: decisions about single requests, by path, method and headers. They are in the
-//! text of a `service-intentions` entry. The same types validate them when they are written, and read them
-//! for the proxies.
+//! Entry `service-intentions`, with its permissions: decisions about single requests, by path, method and headers.
+//! The same types validate permissions when they are written, and read them for the proxies.
 
 use std::{collections::BTreeMap, ops::Not};
 
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
 use spine_core::ConfigEntry;
 
-use super::gateway::OtherFields;
+use super::{Editable, Fields, edit, gateway::OtherFields};
+
+edit::objects! {
+    /// Intentions for one destination.
+    pub struct Intentions of ServiceIntentions {
+        /// Callers.
+        sources: Vec<Source> = "Sources",
+        /// Metadata.
+        meta: BTreeMap<String, String> = "Meta",
+    }
+
+    /// Decision about the calls from one service.
+    pub struct Source {
+        /// Service that calls, or `*`.
+        name: String = "Name",
+        /// `allow` or `deny`. Empty if the permissions decide.
+        action: String = "Action",
+        /// Decisions about single requests.
+        permissions: Vec<Permission> = "Permissions",
+        /// Description.
+        description: String = "Description",
+        /// Rank among the intentions that match a call. The cluster sets it.
+        precedence: Option<u32> = "Precedence",
+        /// Always `consul`. The cluster sets it.
+        source_type: String = "Type",
+    }
+}
 
 /// Decision about the requests that meet a condition. The first permission that matches decides.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Permission {
     /// `allow` or `deny`.
@@ -25,7 +50,7 @@ pub struct Permission {
 }
 
 /// Conditions for a request, all of which must hold. Empty ones are left out.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RequestCondition {
     /// Whole path, without the query.
@@ -49,7 +74,7 @@ pub struct RequestCondition {
 }
 
 /// Condition for a header. It has exactly one test.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HeaderCondition {
     /// Name of the header.
@@ -84,50 +109,22 @@ pub struct HeaderCondition {
     pub other: OtherFields,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(super) struct Intentions {
-    sources: Vec<Source>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Source {
-    name: String,
-    action: String,
-    permissions: serde_json::Value,
-    description: serde_json::Value,
-    // The cluster computes these two, and Consul's API for intentions by ID has the others.
-    #[serde(rename = "Precedence")]
-    _precedence: IgnoredAny,
-    #[serde(rename = "Type")]
-    _type: IgnoredAny,
-    #[serde(rename = "LegacyID")]
-    _id: IgnoredAny,
-    #[serde(rename = "LegacyMeta")]
-    _meta: IgnoredAny,
-    #[serde(rename = "LegacyCreateTime")]
-    _created: IgnoredAny,
-    #[serde(rename = "LegacyUpdateTime")]
-    _updated: IgnoredAny,
-}
-
 /// Permissions in an entry `service-intentions`, by the names of their sources in lower case. Sources with an
 /// action are left out. So are those that can't be read, which denies their calls.
 pub fn by_source(entry: &ConfigEntry) -> BTreeMap<String, Vec<Permission>> {
-    let Intentions { sources } = serde_json::from_str(&entry.text).unwrap_or_default();
-    let sources = sources.into_iter().filter(|source| source.action.is_empty());
-    let read = |Source { name, permissions, .. }| {
-        Some((name.to_ascii_lowercase(), serde_json::from_value(permissions).ok()?))
-    };
-    sources.filter_map(read).collect()
+    // Each sidecar asks, and most entries have none.
+    if !entry.text.contains("Permissions") {
+        return BTreeMap::new();
+    }
+    let sources = Intentions::parse(&entry.text).sources.into_iter();
+    let sources = sources.filter(|source| source.action.is_empty() && !source.permissions.is_empty());
+    sources.map(|source| (source.name.to_ascii_lowercase(), source.permissions)).collect()
 }
 
 /// Descriptions in an entry `service-intentions`, by the names of their sources in lower case.
 pub fn descriptions(entry: &ConfigEntry) -> BTreeMap<String, String> {
-    let Intentions { sources } = serde_json::from_str(&entry.text).unwrap_or_default();
-    let read = |it: &Source| Some((it.name.to_ascii_lowercase(), it.description.as_str()?.to_owned()));
-    sources.iter().filter_map(read).collect()
+    let sources = Intentions::parse(&entry.text).sources.into_iter().filter(|it| !it.description.is_empty());
+    sources.map(|source| (source.name.to_ascii_lowercase(), source.description)).collect()
 }
 
 impl RequestCondition {

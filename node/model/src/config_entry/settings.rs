@@ -1,5 +1,5 @@
-//! Settings for proxies in the text of config entries. The same types validate an entry when it is written,
-//! and read it for the proxies. Routing isn't here, but in the discovery chain.
+//! Entries `service-defaults`, `proxy-defaults` and `service-router`, and the settings for proxies that other kinds
+//! share with them. The same types validate an entry when it is written, and read it for the proxies.
 //!
 //! Clients written in Go send 0 for most numbers that aren't set, so these count as missing.
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::{Map, Value};
 use spine_core::{ConfigEntry, mesh::Upstream};
 
-use super::dormant;
+use super::{Fields, Splitter, dormant, edit};
 use crate::duration::GoDuration;
 
 /// Key of the protocol of all services in the `Config` of `proxy-defaults`.
@@ -17,21 +17,40 @@ pub(super) const PROTOCOL: &str = "protocol";
 /// Key of the idle timeout, in the `Config` of `proxy-defaults` or of a sidecar.
 pub const IDLE_TIMEOUT: &str = "local_idle_timeout_ms";
 
-/// Settings in `service-defaults`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct ServiceDefaults {
-    /// Connections that each sidecar accepts at the same time.
-    #[serde(deserialize_with = "unless_zero")]
-    pub max_inbound_connections: Option<u32>,
-    /// Time limit for a sidecar's connections to its instance.
-    #[serde(deserialize_with = "unless_zero")]
-    pub local_connect_timeout_ms: Option<u32>,
-    /// Time limit for a sidecar's requests to its instance.
-    #[serde(deserialize_with = "unless_zero")]
-    pub local_request_timeout_ms: Option<u32>,
-    /// Settings for the calls that the service makes.
-    pub upstream_config: UpstreamConfig,
+edit::objects! {
+    /// Settings of one service.
+    pub struct ServiceDefaults of ServiceDefaults {
+        /// Protocol. Empty if it isn't set.
+        protocol: String = "Protocol",
+        [read only]
+        /// Connections that each sidecar accepts at the same time.
+        #[serde(deserialize_with = "unless_zero")]
+        max_inbound_connections: Option<u32> = "MaxInboundConnections",
+        /// Time limit for a sidecar's connections to its instance.
+        #[serde(deserialize_with = "unless_zero")]
+        local_connect_timeout_ms: Option<u32> = "LocalConnectTimeoutMs",
+        /// Time limit for a sidecar's requests to its instance.
+        #[serde(deserialize_with = "unless_zero")]
+        local_request_timeout_ms: Option<u32> = "LocalRequestTimeoutMs",
+        /// Settings for the calls that the service makes.
+        upstream_config: UpstreamConfig = "UpstreamConfig",
+    }
+
+    /// Settings of all services.
+    pub struct ProxyDefaults of ProxyDefaults {
+        /// Settings of proxies.
+        config: Fields = "Config",
+    }
+
+    /// Changes of headers.
+    pub struct HeaderChanges {
+        /// Values that are added to those of a header.
+        add: BTreeMap<String, String> = "Add",
+        /// Values that replace those of a header.
+        set: BTreeMap<String, String> = "Set",
+        /// Headers that are removed.
+        remove: Vec<String> = "Remove",
+    }
 }
 
 /// Settings for the calls that a service makes.
@@ -104,7 +123,7 @@ pub struct PassiveHealthCheck {
 }
 
 /// Settings in a `service-router`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Router {
     /// Routes, of which the first that matches counts.
@@ -112,7 +131,7 @@ pub struct Router {
 }
 
 /// Route of a router.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Route {
     /// Requests that take the route.
@@ -172,7 +191,7 @@ pub struct ValueMatch {
 }
 
 /// Treatment of the requests of a route.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Destination {
     /// Service that gets them. Empty for that of the router.
@@ -200,48 +219,6 @@ pub struct Destination {
     pub request_headers: HeaderChanges,
     /// Changes of a response's headers.
     pub response_headers: HeaderChanges,
-}
-
-/// Changes of headers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct HeaderChanges {
-    /// Values that are added to those of a header.
-    pub add: BTreeMap<String, String>,
-    /// Values that replace those of a header.
-    pub set: BTreeMap<String, String>,
-    /// Headers that are removed.
-    pub remove: Vec<String>,
-}
-
-/// Settings in a `service-splitter`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Splitter {
-    /// Shares.
-    pub splits: Vec<Split>,
-}
-
-/// Treatment of the requests of one share.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Split {
-    /// Service that gets them. Empty for that of the splitter.
-    pub service: String,
-    /// Subset of its instances. Empty for the default one.
-    pub service_subset: String,
-    /// Changes of a request's headers.
-    pub request_headers: HeaderChanges,
-    /// Changes of a response's headers.
-    pub response_headers: HeaderChanges,
-}
-
-/// Settings in a `service-resolver`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Resolver {
-    /// Choice among the instances.
-    pub load_balancer: LoadBalancer,
 }
 
 /// Choice among instances.
@@ -302,7 +279,7 @@ macro_rules! read_from_entries {
     )*};
 }
 
-read_from_entries!(ServiceDefaults, Router, Splitter, Resolver);
+read_from_entries!(ServiceDefaults, Router, Splitter);
 
 impl ServiceDefaults {
     /// Settings for the calls of this service to an upstream.
@@ -310,6 +287,13 @@ impl ServiceDefaults {
         let UpstreamConfig { defaults, overrides } = &self.upstream_config;
         let own = overrides.iter().find(|own| own.name.eq_ignore_ascii_case(name));
         own.cloned().unwrap_or_default().or(defaults.clone())
+    }
+}
+
+impl ProxyDefaults {
+    /// Protocol of the services that have none of their own. Empty if it isn't set.
+    pub fn protocol(&self) -> &str {
+        self.config.get(PROTOCOL).and_then(Value::as_str).unwrap_or_default()
     }
 }
 

@@ -1,9 +1,6 @@
 use serde_json::json;
 
-use super::{
-    edit::{Editable, Intentions, Splitter},
-    *,
-};
+use super::*;
 use crate::syntax::{self, Node};
 
 fn entry(kind: &str, mut fields: Value) -> Result<ConfigEntry, Error> {
@@ -96,6 +93,7 @@ fn a_value_that_would_change_its_meaning_is_refused() {
 #[test]
 fn a_split_that_proxies_could_not_read_is_refused() {
     assert!(entry("service-splitter", json!({"Splits": [[100]]})).is_err());
+    assert!(entry("service-splitter", json!({"Splits": [["", "", {"Set": {"a": "b"}}, {}, 100]]})).is_err());
 }
 
 #[test]
@@ -192,4 +190,35 @@ fn editing_keeps_unknown_fields_and_those_of_another_type() {
     written_back::<Splitter>(
         &json!({"Splits": [{"Weight": 0, "RequestHeaders": {"Set": {"a": ""}, "Mode": "b"}}]}),
     );
+    written_back::<Resolver>(&json!({
+        "ConnectTimeout": "0s", "DefaultSubset": "", "Subsets": {"a": {"OnlyPassing": false}},
+        "LoadBalancer": {"HashPolicies": [{"CookieConfig": {"TTL": "long"}}], "RingHashConfig": {"MinimumRingSize": 7}}
+    }));
+    written_back::<ServiceDefaults>(
+        &json!({"MaxInboundConnections": 0, "UpstreamConfig": {"Defaults": {"Peer": "a"}}}),
+    );
+}
+
+#[test]
+fn a_value_of_another_type_in_a_stored_entry_leaves_the_settings_beside_it_in_effect() {
+    let with_text = |kind, text: Value| {
+        let mut entry = ConfigEntry::default();
+        (entry.kind, entry.text) = (kind, text.to_string().into());
+        entry
+    };
+    let text = json!({"Failover": {"*": {"Targets": 7}}, "LoadBalancer": {"Policy": "random"}});
+    assert_eq!(Resolver::of(&with_text(ConfigKind::ServiceResolver, text)).load_balancer.policy, "random");
+
+    let text = json!({"Meta": {"a": 1}, "Splits": [{"Weight": 100, "RequestHeaders": {"Remove": ["a"]}}]});
+    let splitter = Splitter::of(&entry("service-splitter", text).unwrap());
+    assert_eq!(splitter.splits[0].request_headers.as_ref().unwrap().remove, ["a"]);
+
+    // Without its path, the permission of b would allow every request.
+    let source = |name, path: Value| {
+        let permission = json!({"Action": "allow", "HTTP": {"PathExact": path, "Methods": ["GET"]}});
+        json!({"Name": name, "Description": 7, "Permissions": [permission]})
+    };
+    let text = json!({"Sources": [source("A", json!("/")), source("b", json!(7))]});
+    let readable = permissions::by_source(&with_text(ConfigKind::ServiceIntentions, text));
+    assert_eq!(readable.into_keys().collect::<Vec<_>>(), ["a"]);
 }

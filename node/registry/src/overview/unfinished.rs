@@ -7,7 +7,7 @@ use spine_core::{
     ConfigEntriesOfKind, ConfigEntry, ConfigKind, GovernanceStatus, GovernanceTables, Status, WallTime,
     access::{Access, Need, Resource},
 };
-use spine_model::config_entry::edit::{Editable, Splitter};
+use spine_model::config_entry::{Editable, Splitter};
 
 use super::{Finding, is_operator};
 use crate::{Registry, View, login, shell};

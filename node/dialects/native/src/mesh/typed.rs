@@ -3,9 +3,9 @@
 use serde_json::{Number, Value};
 use spine_core::{ConfigEntry, StoredRow};
 use spine_model::config_entry::{
-    Fields,
-    edit::{Editable, HeaderChanges, Intentions, Source, Split, Splitter},
+    Editable, Fields, Intentions, Source, Split, Splitter,
     permissions::{HeaderCondition, Permission},
+    settings::HeaderChanges,
 };
 use spine_proto::v1::{self, IntentionAction, header_condition::Test, intention_permission::Path};
 

@@ -3,7 +3,7 @@
 use spine_core::{
     ConfigEntry, OneConfigEntry, ServiceHealth, ServiceName, StoredRow, mesh::ANY_SERVICE, stored::ConfigKey,
 };
-use spine_model::config_entry::edit::{Editable, Intentions, Source};
+use spine_model::config_entry::{Editable, Intentions, Source};
 use spine_registry::{Error, shell};
 
 use super::{Change, Plan, Write, managed, write::unchanged};

@@ -6,10 +6,7 @@ use spine_core::{
     ConfigEntry, OneConfigEntry, ServiceName, StoredRow,
     stored::{ConfigKey, SubsetDefinition},
 };
-use spine_model::{
-    config_entry::edit::{self, Editable, Resolver, Split, Splitter},
-    says_nothing,
-};
+use spine_model::config_entry::{Editable, Resolver, Split, Splitter, Subset, edit};
 use spine_registry::{Error, shell};
 
 use super::{Change, Plan, Write, managed, write::unchanged};
@@ -147,23 +144,16 @@ fn health(visit: &Visit, own: &str, split: &Split) -> TargetHealth {
     if !ServiceName::parse(service).is_ok_and(|name| may_read_service(visit, &name)) {
         return TargetHealth::Unknown;
     }
-    let Resolver { mut subsets, other } = resolver(visit, service);
+    let Resolver { mut subsets, default_subset, redirect, .. } = resolver(visit, service);
     let is_split_again = split.subset.is_empty()
         && !service.eq_ignore_ascii_case(own)
         && visit.ask(&entry::<Splitter>(service)).is_ok_and(|row| row.is_some());
-    if is_split_again || other.get("Redirect").is_some_and(|to| !says_nothing(to)) {
+    if is_split_again || redirect.is_some() {
         return TargetHealth::Unknown;
     }
-    let default =
-        other.get("DefaultSubset").and_then(|name| name.as_str()).filter(|_| split.subset.is_empty());
-    let subset = subsets.remove(default.unwrap_or(&split.subset)).unwrap_or_default();
-    let only_passing = subset.other.get("OnlyPassing").is_some_and(|value| *value == true);
-    targets::of_subset(
-        visit,
-        service,
-        &SubsetDefinition { filter: subset.filter.into(), only_passing },
-        &|_| true,
-    )
+    let name = if split.subset.is_empty() { &default_subset } else { &split.subset };
+    let Subset { filter, only_passing, .. } = subsets.remove(name).unwrap_or_default();
+    targets::of_subset(visit, service, &SubsetDefinition { filter: filter.into(), only_passing }, &|_| true)
 }
 
 fn resolver(visit: &Visit, service: &str) -> Resolver {

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use spine_core::{
     Endpoint,
     mesh::{self, Proxy},
@@ -253,9 +253,13 @@ fn shared_names(port_name: &str) -> Vec<String> {
 }
 
 /// Time limit for silence that a proxy's `Config` sets, or else that of `proxy-defaults`. 0 means no limit.
-pub(crate) fn idle_timeout_ms(config: &str, global_config: &Value, snapshot: &mut Snapshot) -> Option<u64> {
+pub(crate) fn idle_timeout_ms(
+    config: &str,
+    global: &Map<String, Value>,
+    snapshot: &mut Snapshot,
+) -> Option<u64> {
     let config: Value = serde_json::from_str(config).unwrap_or_default();
-    let value = config.get(IDLE_TIMEOUT).or_else(|| global_config.get(IDLE_TIMEOUT))?;
+    let value = config.get(IDLE_TIMEOUT).or_else(|| global.get(IDLE_TIMEOUT))?;
     let count = value.as_u64().or_else(|| value.as_str()?.parse().ok());
     if count.is_none() {
         snapshot.warn(format!("{IDLE_TIMEOUT} is ignored: it must be a whole number, 0 or more"));

@@ -12,10 +12,10 @@ use spine_core::{
         ChainNode, ChainResolver, ChainSplit, ConfigEntry, ConfigKey, ConfigKind, DiscoveryChain, StoredRow,
     },
 };
-use spine_model::config_entry::mesh::MeshTls;
+use spine_model::config_entry::{Resolver, Split, Splitter, mesh::MeshTls};
 pub(crate) use spine_registry::reach::Instances;
 use spine_registry::{
-    mesh::settings::{self, HeaderChanges, LoadBalancer, Split, UpstreamSettings},
+    mesh::settings::{self, HeaderChanges, LoadBalancer, UpstreamSettings},
     reach::{Calls, Division, Group, Selection},
 };
 
@@ -154,9 +154,7 @@ impl<'a> Builder<'a> {
                 self.calls.remote_place(first),
             ),
             resolver,
-            balancer: self
-                .settings(ConfigKind::ServiceResolver, &to.service, settings::Resolver::of)
-                .load_balancer,
+            balancer: self.settings(ConfigKind::ServiceResolver, &to.service, Resolver::of).load_balancer,
             selection,
         }
     }
@@ -239,12 +237,10 @@ impl<'a> Builder<'a> {
             }
             Division::Nobody => false,
         };
-        let mut definitions =
-            self.settings(ConfigKind::ServiceSplitter, service, settings::Splitter::of).splits;
+        let mut definitions = self.settings(ConfigKind::ServiceSplitter, service, Splitter::of).splits;
         if definitions.len() != splits.len() {
-            let none = HeaderChanges::default();
-            if definitions.iter().any(|split| split.request_headers != none || split.response_headers != none)
-            {
+            let changes = definitions.iter().flat_map(|it| [&it.request_headers, &it.response_headers]);
+            if changes.flatten().any(|changes| *changes != HeaderChanges::default()) {
                 self.output
                     .warn(format!("{service}: changes of headers in nested splitters are not supported"));
             }
@@ -259,13 +255,15 @@ impl<'a> Builder<'a> {
                     .warn(format!("{name} has no healthy instance, so the other subsets get its share"));
                 continue;
             }
+            let request = definition.request_headers.unwrap_or_default();
+            let response = definition.response_headers.unwrap_or_default();
             clusters.push(ClusterWeight {
                 name,
                 weight: Some(split.weight),
-                request_headers_to_add: route::added_headers(&definition.request_headers),
-                request_headers_to_remove: definition.request_headers.remove,
-                response_headers_to_add: route::added_headers(&definition.response_headers),
-                response_headers_to_remove: definition.response_headers.remove,
+                request_headers_to_add: route::added_headers(&request),
+                request_headers_to_remove: request.remove,
+                response_headers_to_add: route::added_headers(&response),
+                response_headers_to_remove: response.remove,
             });
         }
         WeightedCluster { clusters }

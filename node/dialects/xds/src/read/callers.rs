@@ -66,7 +66,7 @@ pub(super) fn find(view: &View, service: &str, interest: &mut Interest) -> Resul
     let leads_here =
         |name: &str| ServiceName::parse(name).is_ok_and(|name| upstreams.contains(&name.folded()));
     let gateways = gateways.value.iter().map(|row| &row.content).filter(|entry| {
-        let Gateway { listeners, .. } = serde_json::from_str(&entry.text).unwrap_or_default();
+        let Gateway { listeners, .. } = Gateway::of(entry).unwrap_or_default();
         let routes = listeners.iter().filter(|listener| listener.is_tcp());
         routes.flat_map(|listener| &listener.services).any(|route| leads_here(&route.name))
     });

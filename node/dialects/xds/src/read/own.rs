@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use serde_json::{Value, json};
 use spine_core::{
     ChainOf, DefaultIntention, Endpoint, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry, Query,
     ServiceName, Topic, WallTime,
@@ -15,13 +14,13 @@ use spine_core::{
     mesh::{ANY_SERVICE, Proxy},
     stored::{ChainOptions, ConfigEntry, ConfigKey, ConfigKind},
 };
-use spine_model::config_entry::mesh::Mesh;
+use spine_model::config_entry::{Editable, mesh::Mesh};
 use spine_registry::{
     Error, View,
     gateway::{Gateway, GatewayRoute, JwtProvider},
     mesh::{
         ca, permissions,
-        settings::{PassiveHealthCheck, ServiceDefaults, UpstreamLimits, UpstreamSettings},
+        settings::{PassiveHealthCheck, ProxyDefaults, ServiceDefaults, UpstreamLimits, UpstreamSettings},
     },
 };
 
@@ -225,7 +224,8 @@ impl<'a> OwnReader<'a> {
             }
         }
         for name in providers {
-            let provider = self.entry(ConfigKind::JwtProvider, name, |entry| jwt_provider(&entry.text))?;
+            let provider =
+                self.entry(ConfigKind::JwtProvider, name, |entry| JwtProvider::parse(&entry.text))?;
             if let Some(provider) = provider.flatten() {
                 config.providers.insert(name, provider);
             }
@@ -344,11 +344,11 @@ impl<'a> OwnReader<'a> {
 
     /// `config` is that of the proxy's registration.
     fn caller<'s>(&mut self, service: &'s str, config: &str) -> Result<Caller<'s>, Error> {
-        let parse = |entry: &ConfigEntry| serde_json::from_str::<Value>(&entry.text).unwrap_or_default();
+        let parse = |entry: &ConfigEntry| ProxyDefaults::parse(&entry.text);
         let global = self.entry(ConfigKind::ProxyDefaults, "global", parse)?.unwrap_or_default();
         Ok(Caller {
             service,
-            idle_timeout_ms: sidecar::idle_timeout_ms(config, &global["Config"], &mut self.part.snapshot),
+            idle_timeout_ms: sidecar::idle_timeout_ms(config, &global.config, &mut self.part.snapshot),
         })
     }
 
@@ -395,49 +395,4 @@ fn gateway_settings(entry: &Gateway, service: &str) -> UpstreamSettings {
     let own = routes.map(|route| with(&route.limits, &route.passive_health_check));
     let defaults = with(&entry.defaults.limits, &entry.defaults.passive_health_check);
     own.chain([defaults]).fold(UpstreamSettings::default(), UpstreamSettings::or)
-}
-
-/// Reads a stored `jwt-provider`. Release 0.5.0 accepted any type within `JSONWebKeySet`, and used only the
-/// texts at these four places.
-fn jwt_provider(stored: &str) -> Option<JwtProvider> {
-    let mut entry: Value = serde_json::from_str(stored).ok()?;
-    if let Some(key_set) = entry.get_mut("JSONWebKeySet") {
-        let [jwks, file, uri, ca_file] = [
-            "/Local/JWKS",
-            "/Local/Filename",
-            "/Remote/URI",
-            "/Remote/JWKSCluster/TLSCertificates/TrustedCA/Filename",
-        ]
-        .map(|path| key_set.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned());
-        let cluster = json!({"TLSCertificates": {"TrustedCA": {"Filename": ca_file}}});
-        *key_set = json!({
-            "Local": {"JWKS": jwks, "Filename": file},
-            "Remote": {"URI": uri, "JWKSCluster": cluster}
-        });
-    }
-    serde_json::from_value(entry).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use spine_registry::gateway::JwtKeys;
-
-    use super::{json, jwt_provider};
-
-    #[test]
-    fn a_jwt_provider_of_release_0_5_0_keeps_its_keys() {
-        let trusted = json!({"Filename": "ca.pem"});
-        for (local, trusted, expected) in [
-            (json!({}), trusted.clone(), Some("ca.pem")),
-            (json!(""), trusted.clone(), Some("ca.pem")),
-            (json!({"JWKS": false}), json!([trusted]), None),
-        ] {
-            let cluster = json!({"TLSCertificates": {"TrustedCA": trusted}});
-            let remote = json!({"URI": "https://example.com/keys", "JWKSCluster": cluster});
-            let stored = json!({"JSONWebKeySet": {"Local": local, "Remote": remote}}).to_string();
-            let keys = jwt_provider(&stored).expect("it is readable").keys();
-            let Ok(JwtKeys::Remote { ca_file, .. }) = &keys else { panic!("{stored}: {keys:?}") };
-            assert_eq!(ca_file.as_deref(), expected, "{stored}");
-        }
-    }
 }

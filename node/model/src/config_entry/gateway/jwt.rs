@@ -6,6 +6,7 @@ use serde_json::Value;
 use url::Url;
 
 use super::OtherFields;
+use crate::config_entry::{Fields, edit};
 
 /// Issuer of JWTs.
 #[derive(Debug, Default, Deserialize)]
@@ -26,48 +27,33 @@ pub struct JwtProvider {
     pub other: OtherFields,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct KeySet {
-    local: LocalKeys,
-    remote: RemoteKeys,
-}
+edit::objects! {
+    struct KeySet {
+        local: LocalKeys = "Local",
+        remote: RemoteKeys = "Remote",
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct LocalKeys {
-    #[serde(rename = "JWKS")]
-    jwks: String,
-    filename: String,
-}
+    struct LocalKeys {
+        jwks: String = "JWKS",
+        filename: String = "Filename",
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct RemoteKeys {
-    #[serde(rename = "URI")]
-    uri: String,
-    #[serde(rename = "JWKSCluster")]
-    cluster: KeyServer,
-}
+    struct RemoteKeys {
+        uri: String = "URI",
+        cluster: KeyServer = "JWKSCluster",
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct KeyServer {
-    #[serde(rename = "TLSCertificates")]
-    certificates: Certificates,
-}
+    struct KeyServer {
+        certificates: Certificates = "TLSCertificates",
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Certificates {
-    #[serde(rename = "TrustedCA")]
-    trusted_ca: TrustedCa,
-}
+    struct Certificates {
+        trusted_ca: TrustedCa = "TrustedCA",
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct TrustedCa {
-    filename: String,
+    struct TrustedCa {
+        filename: String = "Filename",
+    }
 }
 
 /// Source of a provider's public keys, which are a JWKS document.
@@ -87,12 +73,21 @@ pub enum JwtKeys {
 }
 
 impl JwtProvider {
+    /// Reads the text of a stored entry. Release 0.5.0 accepted any type within `JSONWebKeySet`, so a value of another
+    /// type counts as missing there.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut fields: Fields = serde_json::from_str(text).ok()?;
+        let key_set = edit::take(&mut fields, "JSONWebKeySet");
+        fields.remove("JSONWebKeySet");
+        Some(Self { key_set, ..Self::deserialize(fields).ok()? })
+    }
+
     /// Source of the keys, or the reason why there is none.
     pub fn keys(&self) -> Result<JwtKeys, String> {
         fn given(text: &str) -> Option<&str> {
             Some(text).filter(|text| !text.is_empty())
         }
-        let KeySet { local, remote } = &self.key_set;
+        let KeySet { local, remote, .. } = &self.key_set;
         match (given(&local.jwks), given(&local.filename), given(&remote.uri)) {
             (Some(encoded), None, None) => {
                 let document = BASE64_STANDARD.decode(encoded).ok();
@@ -111,6 +106,30 @@ impl JwtProvider {
                 })
             }
             _ => Err("JSONWebKeySet needs exactly one of Local.JWKS, Local.Filename and Remote.URI".into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_jwt_provider_of_release_0_5_0_keeps_its_keys() {
+        let trusted = json!({"Filename": "ca.pem"});
+        for (local, trusted, expected) in [
+            (json!({}), trusted.clone(), Some("ca.pem")),
+            (json!(""), trusted.clone(), Some("ca.pem")),
+            (json!({"JWKS": false}), json!([trusted]), None),
+        ] {
+            let cluster = json!({"TLSCertificates": {"TrustedCA": trusted}});
+            let remote = json!({"URI": "https://example.com/keys", "JWKSCluster": cluster});
+            let stored = json!({"JSONWebKeySet": {"Local": local, "Remote": remote}}).to_string();
+            let keys = JwtProvider::parse(&stored).expect("it is readable").keys();
+            let Ok(JwtKeys::Remote { ca_file, .. }) = &keys else { panic!("{stored}: {keys:?}") };
+            assert_eq!(ca_file.as_deref(), expected, "{stored}");
         }
     }
 }

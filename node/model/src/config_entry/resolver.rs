@@ -1,45 +1,53 @@
-//! Resolvers and splitters, converted to the part of an entry from which discovery chains are compiled.
+//! Entry `service-resolver`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use serde::Deserialize;
 use spine_core::stored::{
-    ChainPart, ServiceResolver, ServiceSplit, ServiceSubset, ServiceTarget, SubsetDefinition,
+    ChainPart, ConfigEntry, ServiceResolver, ServiceSubset, ServiceTarget, SubsetDefinition,
 };
 
-use super::{
-    Error,
-    check::Check,
-    settings::{HeaderChanges, LoadBalancer},
-};
+use super::{Check, Error, Fields, dormant, edit, settings::LoadBalancer};
 use crate::{
     duration::GoDuration,
     filter::{ENDPOINT, Filter},
     limits,
 };
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(super) struct ResolverBody {
-    default_subset: Arc<str>,
-    subsets: BTreeMap<Arc<str>, SubsetBody>,
-    redirect: Option<TargetBody>,
-    failover: BTreeMap<Arc<str>, FailoverBody>,
-    connect_timeout: GoDuration,
-    request_timeout: GoDuration,
-    load_balancer: LoadBalancer,
+edit::objects! {
+    /// Instances that stand for a service.
+    pub struct Resolver of ServiceResolver {
+        /// Subsets by name.
+        subsets: BTreeMap<String, Subset> = "Subsets",
+        [read only]
+        /// Subset for the calls that name none. Empty for all instances.
+        default_subset: String = "DefaultSubset",
+        /// Target that gets all calls instead.
+        redirect: Option<Target> = "Redirect",
+        /// Targets for a subset without healthy instances, by its name or `*`.
+        failover: BTreeMap<Arc<str>, Failover> = "Failover",
+        /// Time limit for new connections.
+        connect_timeout: GoDuration = "ConnectTimeout",
+        /// Time limit for a request.
+        request_timeout: GoDuration = "RequestTimeout",
+        /// Choice among the instances.
+        load_balancer: LoadBalancer = "LoadBalancer",
+    }
+
+    /// Subset of a service's instances.
+    pub struct Subset {
+        /// Filter expression. Empty for all.
+        filter: String = "Filter",
+        [read only]
+        /// True if instances with a warning are left out.
+        only_passing: bool = "OnlyPassing",
+    }
 }
 
-#[derive(Default, Deserialize)]
+/// Target of a redirect or a failover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct SubsetBody {
-    filter: Arc<str>,
-    only_passing: bool,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct TargetBody {
+pub struct Target {
     service: Arc<str>,
     service_subset: Arc<str>,
     datacenter: Arc<str>,
@@ -47,33 +55,26 @@ struct TargetBody {
     sameness_group: String,
 }
 
-#[derive(Default, Deserialize)]
+/// Failover of one subset.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct FailoverBody {
+pub struct Failover {
     service: Arc<str>,
     service_subset: Arc<str>,
     datacenters: Vec<Arc<str>>,
-    targets: Vec<TargetBody>,
+    targets: Vec<Target>,
     sameness_group: String,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(super) struct SplitterBody {
-    splits: Vec<SplitBody>,
+impl Resolver {
+    /// Reads a stored entry for the proxies, without its dormant fields.
+    pub fn of(entry: &ConfigEntry) -> Self {
+        dormant::read::<Fields>(entry).unwrap_or_default().into()
+    }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct SplitBody {
-    weight: f64,
-    service: Arc<str>,
-    service_subset: Arc<str>,
-    request_headers: HeaderChanges,
-    response_headers: HeaderChanges,
-}
-
-pub(super) fn resolver(body: ResolverBody) -> Result<ChainPart, Error> {
+/// Checks a resolver, and returns the part from which discovery chains are compiled.
+pub(super) fn chain_part(body: Resolver) -> Result<ChainPart, Error> {
     for (name, duration) in
         [("ConnectTimeout", body.connect_timeout), ("RequestTimeout", body.request_timeout)]
     {
@@ -90,15 +91,15 @@ pub(super) fn resolver(body: ResolverBody) -> Result<ChainPart, Error> {
         )));
     }
     let mut resolver = ServiceResolver::default();
-    for (name, SubsetBody { filter, only_passing }) in body.subsets {
+    for (name, Subset { filter, only_passing, .. }) in body.subsets {
         if !filter.is_empty() {
             Filter::compile(&filter, &ENDPOINT).map_err(|error| {
                 Error::invalid(format!("Filter for subset {name:?} is not a valid expression: {error}"))
             })?;
         }
-        resolver.subsets.insert(name, SubsetDefinition { filter, only_passing });
+        resolver.subsets.insert(name.into(), SubsetDefinition { filter: filter.into(), only_passing });
     }
-    resolver.default_subset = body.default_subset;
+    resolver.default_subset = body.default_subset.into();
     resolver.redirect = body.redirect.map(target).transpose()?;
     for (subset, failover) in body.failover {
         resolver.failover.insert(subset, targets(failover)?);
@@ -109,7 +110,7 @@ pub(super) fn resolver(body: ResolverBody) -> Result<ChainPart, Error> {
     Ok(ChainPart::Resolver(resolver))
 }
 
-fn target(body: TargetBody) -> Result<ServiceTarget, Error> {
+fn target(body: Target) -> Result<ServiceTarget, Error> {
     check_sameness_group(&body.sameness_group)?;
     Ok(ServiceTarget {
         to: ServiceSubset { service: body.service, subset: body.service_subset },
@@ -123,7 +124,7 @@ fn check_sameness_group(group: &str) -> Result<(), Error> {
 }
 
 /// Targets of a failover, which has a list of them, or one service in several data centres.
-fn targets(body: FailoverBody) -> Result<Vec<ServiceTarget>, Error> {
+fn targets(body: Failover) -> Result<Vec<ServiceTarget>, Error> {
     check_sameness_group(&body.sameness_group)?;
     if !body.targets.is_empty() {
         return body.targets.into_iter().map(target).collect();
@@ -134,29 +135,4 @@ fn targets(body: FailoverBody) -> Result<Vec<ServiceTarget>, Error> {
         return Ok(vec![in_datacenter("".into())]);
     }
     Ok(body.datacenters.into_iter().map(in_datacenter).collect())
-}
-
-pub(super) fn splitter(body: SplitterBody) -> Result<ChainPart, Error> {
-    let splits = body.splits.into_iter().map(|split| {
-        split
-            .request_headers
-            .check()
-            .and_then(|()| split.response_headers.check())
-            .map_err(Error::Invalid)?;
-        Ok(ServiceSplit {
-            weight: hundredths(split.weight)?,
-            to: ServiceSubset { service: split.service, subset: split.service_subset },
-        })
-    });
-    splits.collect::<Result<_, Error>>().map(ChainPart::Splitter)
-}
-
-/// Converts a share in percent to hundredths of a percent.
-fn hundredths(percent: f64) -> Result<u32, Error> {
-    let hundredths = (percent * 100.0).round();
-    if !(0.0..=10_000.0).contains(&hundredths) {
-        return Err(Error::invalid(format!("Weight {percent} must be between 0 and 100")));
-    }
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked above")]
-    Ok(hundredths as u32)
 }
