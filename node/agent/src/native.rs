@@ -2,10 +2,10 @@
 //! [`Host::write`].
 //!
 //! A call concerns the host if it names no node or the host's, and an instance or a check that the host has.
-//! `registration` decides that for a registration. `predecessors` finds the instance that an earlier agent has
-//! left on a server's node, and `moving` replaces it by that of the host. `preflight` refuses a registration before
-//! a part of it is made, and `status` converts failures. A server gets every other call as it is. `grants` has the
-//! rules for a grant of one API, and `warnings` logs the instances that don't come to the host.
+//! `registration` decides that for a registration, and `register` carries it out. `preflight` refuses one before a
+//! part of it is made. `predecessors` finds the instance that an earlier agent has left on a server's node, and
+//! `moving` replaces it by that of the host. `status` converts failures. A server gets every other call as it is.
+//! `grants` has the rules for a grant of one API, and `warnings` logs the instances that don't come to the host.
 //!
 //! Invariants: a native call gets no default token; an instance leaves a server's node only if it can't serve for
 //! another machine.
@@ -14,8 +14,8 @@ mod grants;
 mod moving;
 mod predecessors;
 mod preflight;
+mod register;
 mod registration;
-mod repeat;
 mod sidecar;
 mod status;
 mod warnings;
@@ -25,10 +25,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use spine_consul::{
     AGENT_TOKEN, HOST,
-    offer::{HostWrite, ServiceOffer},
+    offer::{HostWrite, Put, ServiceOffer},
 };
 use spine_core::{CheckUpdate, Deregister, Dialect, InstanceId, InstanceUpdate, NodeName, Target};
-use spine_native::registration::{decode, encode};
+use spine_native::registration::decode;
 use spine_proto::v1::{
     self, catalog_client::CatalogClient, set_maintenance_request::Target as MaintenanceTarget,
 };
@@ -41,15 +41,11 @@ pub(super) use self::{
     sidecar::send_sidecar,
     warnings::{Cause, PlacementWarnings},
 };
-use self::{
-    predecessors::{MoveError, Predecessors, SEARCH_TIME},
-    registration::{HostRows, Plan},
-};
 use super::{
     catalog::Catalog,
     grpc::{Deadline, Relay},
     host::{ANSWER_TIME, Host},
-    offers::{Offers, Row},
+    offers::Row,
     programs::{ProgramWrite, WriteForm, Written},
     servers::{Lane, ServerRequest, X_CONSUL_TOKEN},
     sync::{self, Interruption},
@@ -67,7 +63,8 @@ pub(super) type Handled<T> = Result<Option<Response<T>>, Status>;
 /// State that the native calls of all clients share.
 pub(super) struct HostCalls {
     pub(super) host: Arc<Host>,
-    /// Held from the read of an offer to the write of its changed form, so that no update undoes another.
+    /// Held from the read of an offer to the write of its changed form, so that no update undoes another. A
+    /// registration with checks of the node holds it too.
     amending: tokio::sync::Mutex<()>,
     /// Offered instances of which no predecessor is left to remove.
     moved: Mutex<BTreeSet<InstanceId>>,
@@ -117,128 +114,6 @@ impl Call {
     /// Time for a read without which the call can go on. It leaves time for the rest.
     fn read_time(&self) -> Duration {
         self.deadline.left().map_or(READ_TIME, |left| READ_TIME.min(left / 2))
-    }
-
-    /// `Catalog.Register`.
-    pub(super) async fn register(self, request: v1::RegisterRequest) -> Handled<v1::RegisterResponse> {
-        self.refuse_futile_registration(&request)?;
-        if !self.may_mean_host(&request.node) {
-            return Ok(None);
-        }
-        let form = if request.node.is_empty() { WriteForm::Native } else { WriteForm::Amendment };
-        let never_expires = request.heartbeat_ms == Some(0);
-        let decoded = decode::registration(request, self.host.name.clone(), None)?;
-        let id = decoded.main.registration.register.service.as_ref().map(|service| service.id.clone());
-        let _amending =
-            if form == WriteForm::Amendment { Some(self.calls.amending.lock().await) } else { None };
-        // Only for checks without an instance does the catalog decide whose they are.
-        let concerns =
-            |catalog: &Catalog| self.rows(&self.host.store.get().offers, catalog).concerns(&decoded, form);
-        let mut catalog = if id.is_none() && form == WriteForm::Native {
-            self.deciding_catalog(concerns).await?
-        } else {
-            self.host.known_catalog()
-        };
-        if concerns(&catalog) {
-            if let Some(response) = self.answer_repeated_registration(&decoded, form, never_expires, &catalog)
-            {
-                return Ok(Some(response.into()));
-            }
-            catalog = self.newest_catalog().await;
-        }
-        let stored = self.host.store.get();
-        let mut writes = match self.rows(&stored.offers, &catalog).plan(&decoded, form)? {
-            Plan::Offer(_) | Plan::Sidecar(_) if self.excludes(Dialect::Consul) => {
-                self.allow_on_server(decoded.main.registration.register.service.as_ref())?;
-                return Ok(self.pass_on_registration(id));
-            }
-            Plan::Offer(writes) => writes,
-            Plan::Sidecar(sidecar) => return self.amend_sidecar(sidecar, &catalog).await.map(Some),
-            Plan::Stray(cause, reason) => {
-                self.host.warnings.warn(cause, id.as_ref().map(InstanceId::as_str), None, reason.as_deref());
-                return Ok(self.pass_on_registration(id.filter(|_| form == WriteForm::Native)));
-            }
-            Plan::PassOn => return Ok(self.pass_on_registration(id.filter(|_| form == WriteForm::Native))),
-        };
-        self.preflight(&writes, &catalog).await?;
-        let changed = writes.iter().any(|write| stored.offers.is_changed_by(write));
-        let service = writes.iter().find_map(|write| match write {
-            HostWrite::Service { service, .. } => Some(ServiceOffer::clone(service)),
-            _ => None,
-        });
-        let moves =
-            |offer: &&ServiceOffer| form == WriteForm::Native && !self.has_moved(&offer.service.id, &catalog);
-        let search = match service.as_ref().filter(moves) {
-            Some(ServiceOffer { service, .. }) => Some(
-                Predecessors::find(&self.host, &self.relay, self.token.as_ref(), service, SEARCH_TIME).await,
-            ),
-            None => None,
-        };
-        let predecessors = search.as_ref().and_then(|search| search.as_ref().ok());
-        let is_offered = id.as_ref().is_some_and(|id| stored.offers.services.contains_key(id));
-        if !is_offered && predecessors.is_some_and(Predecessors::must_stay) {
-            return Ok(self.pass_on_registration(id));
-        }
-
-        if let (Some(found), Some(HostWrite::Service { service, checks, .. })) =
-            (predecessors, writes.first_mut())
-        {
-            checks.extend(found.maintenance(&service.service.id, &stored.offers));
-        }
-        let requests = writes.into_iter().map(|write| {
-            let sent = predecessors.map_or_else(|| write.clone(), |found| found.continued_by(&write));
-            let put = if never_expires { sent.request().without_heartbeats() } else { sent.request() };
-            self.program_write(write, put.into(), form)
-        });
-        let done = match self.write_all(requests.collect()).await {
-            Ok(done) => done,
-            Err(status) => return Err(self.after_refusal(status, service.as_ref(), &catalog).await),
-        };
-        if let (Some(search), Some(id)) = (search, id) {
-            self.finish_move(id, search, done).await;
-        }
-        let (catalog, index) = self.catalog_after(done).await;
-        let sidecar = service.and_then(|offer| catalog.instances.get(&offer.sidecar?.id).cloned());
-        let sidecar = sidecar.map(|row| encode::service(&row.service, &row.details));
-        Ok(Some(done.response(v1::RegisterResponse { index, node: self.node(), changed, sidecar })))
-    }
-
-    fn rows<'a>(&'a self, offers: &'a Offers, catalog: &'a Catalog) -> HostRows<'a> {
-        HostRows { name: &self.host.name, node: &self.host.node, offers, catalog }
-    }
-
-    /// Removes the predecessors of an instance that was just registered, or leaves that to [`retry_moves`].
-    async fn finish_move(&self, id: InstanceId, search: Result<Predecessors, MoveError>, done: Done) {
-        let outcome = match search {
-            Ok(_) if done.is_deferred => Err(MoveError::Undecided),
-            Ok(found) => moving::take_over(&self.host, &self.relay, self.token.as_ref(), &id, found).await,
-            Err(error) => Err(error),
-        };
-        set_move_unfinished(&self.host, &id, outcome == Err(MoveError::Undecided));
-        // A failure is logged, and the registration holds without it.
-        let _ = self.host.store.flush().await;
-        if outcome.is_ok() {
-            let (stored, mut moved) = (self.host.store.get(), self.calls.moved.lock());
-            moved.retain(|id| stored.offers.services.contains_key(id));
-            moved.insert(id);
-        }
-    }
-
-    fn has_moved(&self, id: &InstanceId, catalog: &Catalog) -> bool {
-        catalog.instances.contains_key(id) && self.calls.moved.lock().contains(id)
-    }
-
-    /// Leaves a registration to a server. From now on its id means that instance, and not one that the host
-    /// has removed.
-    fn pass_on_registration<T>(&self, id: Option<InstanceId>) -> Option<T> {
-        // The new row would look like a predecessor.
-        if let Some(id) = &id {
-            set_move_unfinished(&self.host, id, false);
-        }
-        if let Some(row) = id.map(Row::Service).filter(|row| self.host.store.get().offers.is_retired(row)) {
-            self.host.store.change(|stored| stored.offers.release(&row));
-        }
-        None
     }
 
     /// `Catalog.UpdateInstance`.
@@ -419,12 +294,12 @@ impl Call {
     }
 
     async fn write(&self, write: HostWrite, form: WriteForm) -> Result<Done, Status> {
-        let request = write.request().into();
-        self.write_all(vec![self.program_write(write, request, form)]).await
+        let put = write.request();
+        self.send(self.program_write(write, put, form)).await
     }
 
-    fn program_write(&self, write: HostWrite, request: ServerRequest, form: WriteForm) -> ProgramWrite {
-        let mut request = ServerRequest { lane: Lane::Programs, ..request };
+    fn program_write(&self, write: HostWrite, put: Put, form: WriteForm) -> ProgramWrite {
+        let mut request = ServerRequest { lane: Lane::Programs, ..put.into() };
         request.headers.insert(HOST, self.host.name_header());
         request.headers.insert(AGENT_TOKEN, self.host.tokens.proof());
         request
@@ -433,22 +308,15 @@ impl Call {
         ProgramWrite { write, token: self.token.clone(), request, form }
     }
 
-    /// Makes changes in their order, until one fails.
-    async fn write_all(&self, writes: Vec<ProgramWrite>) -> Result<Done, Status> {
-        let mut done = Done::default();
-        for (made, write) in writes.into_iter().enumerate() {
-            let change = write.write.clone();
-            match self.host.write(write).await {
-                Ok(Written::Accepted(_)) => {}
-                Ok(Written::Deferred) => done.is_deferred = true,
-                Err(error) if status::is_removal_of_nothing(&change, &error) => done.was_missing = true,
-                Err(error) => {
-                    let status = status::of_write(&change, error, self.token.as_ref());
-                    return Err(if made == 0 { status } else { status::of_part(&status) });
-                }
+    async fn send(&self, write: ProgramWrite) -> Result<Done, Status> {
+        let change = write.write.clone();
+        match self.host.write(write).await {
+            Ok(written) => Ok(Done { is_deferred: matches!(written, Written::Deferred), was_missing: false }),
+            Err(error) if status::is_removal_of_nothing(&change, &error) => {
+                Ok(Done { is_deferred: false, was_missing: true })
             }
+            Err(error) => Err(status::of_write(&change, error, self.token.as_ref())),
         }
-        Ok(done)
     }
 
     /// The host's rows as a server has them now, or else as they are known.

@@ -29,7 +29,7 @@ pub(super) use self::{
     rights::{KnownRights, Right},
     sidecars::SidecarOffer,
 };
-use super::tokens::Token;
+use super::{catalog::Catalog, tokens::Token};
 use crate::limits::AGENT_RETIRED_MAX;
 
 /// Services and checks of the host.
@@ -333,6 +333,37 @@ impl Offers {
         self.mark_files_pending();
         for row in added {
             self.mark_retired(row, &Source::new(Origin::File, None, None));
+        }
+    }
+
+    /// Lets a round send a service as a new registration, whatever the catalog has of it.
+    pub(super) fn send_again(&mut self, id: &InstanceId) {
+        if let Some(Offer { source, .. }) = self.services.get_mut(id) {
+            (source.accepted_on, source.was_accepted) = (None, false);
+        }
+    }
+
+    /// Returns a check to its state at the time of these offers and this catalog, unless it has changed since it was
+    /// `written`.
+    pub(super) fn restore_check(&mut self, written: &CheckOffer, before: &Self, catalog: &Catalog) {
+        let id = &written.definition.id;
+        if self.checks.get(id).is_none_or(|offer| *offer.content != *written) {
+            return;
+        }
+        let row = Row::Check(id.clone());
+        self.checks.remove(id);
+        if let Some(mut offer) = before.checks.get(id).cloned() {
+            offer.source.make_pending();
+            self.checks.insert(id.clone(), offer);
+        } else if before.is_retired(&row) || catalog.is_complete && !catalog.has(&row) {
+            self.remove_unoffered(&row);
+        }
+    }
+
+    /// Lets a round remove a row from the catalog, unless it is offered.
+    pub(super) fn remove_unoffered(&mut self, row: &Row) {
+        if !self.owns(row) {
+            self.mark_retired(row.clone(), &Source::new(Origin::Api, None, None));
         }
     }
 

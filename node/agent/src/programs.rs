@@ -292,6 +292,15 @@ impl Host {
         })
     }
 
+    /// Keeps a change for a round. The caller has made sure that the token has the rights for it.
+    pub(super) async fn keep(&self, write: &HostWrite, token: Option<&Token>) -> Result<Written, WriteError> {
+        let _lock = self.sync_lock.read().await;
+        if *self.presence.borrow() == Presence::Left {
+            return Err(OwnRefusal::HostHasLeft.into());
+        }
+        self.defer(write, &Source::new(Origin::Api, token.cloned(), None)).await
+    }
+
     async fn defer(&self, write: &HostWrite, source: &Source) -> Result<Written, WriteError> {
         if let HostWrite::Report { check, .. } = write
             && let Some(check) =

@@ -4,13 +4,23 @@
 //! one. Such a grant therefore makes no change of the host. A server gets its call, unless that would miss the
 //! host's row or publish the server's address.
 
-use spine_core::{Dialect, InstanceId, NodeName, Service, access::Reason};
+use spine_core::{Dialect, InstanceId, NodeName, access::Reason};
 use spine_proto::v1;
 use spine_registry::grpc_status::of_refusal;
 use spine_server::config::HostPort;
 use tonic::Status;
 
-use super::{Call, Cause, Row, registration::is_same_address};
+use super::{Call, Row, registration::is_same_address};
+
+/// APIs that the credential of a native call allows.
+#[derive(Clone, Copy)]
+pub(super) enum Grant {
+    BothApis,
+    NativeOnly {
+        /// True if the server that gets the host's calls has the host's address.
+        is_beside_server: bool,
+    },
+}
 
 impl Call {
     /// True if a call with this node may be one for the host. A server refuses a grant that excludes the native
@@ -40,15 +50,12 @@ impl Call {
         if is_offered && self.is_own_node(&request.node) { self.require_both_apis() } else { Ok(()) }
     }
 
-    /// Fails unless a server's node can stand in for the host in a registration.
-    pub(super) fn allow_on_server(&self, service: Option<&Service>) -> Result<(), Status> {
-        let works = |service: &&Service| {
-            (!service.address.is_empty() || self.shares_address_with_server())
-                && !self.host.store.get().offers.owns(&Row::Service(service.id.clone()))
-        };
-        let service = service.filter(works).ok_or_else(|| refusal(&self.host.name))?;
-        self.host.warnings.warn(Cause::NativeGrant, Some(service.id.as_str()), None, None);
-        Ok(())
+    pub(super) fn grant(&self) -> Grant {
+        if self.excludes(Dialect::Consul) {
+            Grant::NativeOnly { is_beside_server: self.shares_address_with_server() }
+        } else {
+            Grant::BothApis
+        }
     }
 
     fn shares_address_with_server(&self) -> bool {
@@ -60,7 +67,8 @@ impl Call {
     }
 }
 
-fn refusal(host: &NodeName) -> Status {
+/// Refusal of a change of the host with a grant for the native API alone.
+pub(super) fn refusal(host: &NodeName) -> Status {
     let text = format!(
         "permission denied: the grant allows only the gRPC API, and the agent of {:?} sends its host's changes \
          through Consul's; use a grant that allows both APIs",

@@ -2,10 +2,7 @@
 //! instance. So the agent asks for the rights to all parts before it sends the first.
 
 use http::Method;
-use spine_consul::{
-    limits::HOST_RIGHTS_ASKED_MAX,
-    offer::{HostWrite, ServiceOffer},
-};
+use spine_consul::{limits::HOST_RIGHTS_ASKED_MAX, offer::HostWrite};
 use spine_core::{
     InstanceId, Rejection,
     access::{Mode, Reason},
@@ -17,9 +14,16 @@ use spine_registry::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{Call, READ_TIME, status};
+use super::{
+    Call, READ_TIME,
+    registration::{Changes, HostRows},
+    status,
+};
 use crate::{
-    catalog::Catalog, host::ANSWER_TIME, offers::Right, servers::ServerRequest, statements::Inquiry,
+    host::ANSWER_TIME,
+    offers::{Right, Row},
+    servers::ServerRequest,
+    statements::Inquiry,
     tokens::TokenHash,
 };
 
@@ -28,22 +32,24 @@ const NEUTRAL_ROUTE: &str = "/v1/status/leader";
 
 impl Call {
     /// Fails if a server would refuse one of these changes for a reason that can be known now.
-    pub(super) async fn preflight(&self, writes: &[HostWrite], catalog: &Catalog) -> Result<(), Status> {
-        let service = match writes.first() {
-            Some(HostWrite::Service { service, .. }) => Some(service),
-            _ => None,
-        };
-        if writes.len() == 1 && service.is_none_or(|offer| offer.sidecar.is_none()) {
+    pub(super) async fn preflight(&self, changes: &Changes, rows: HostRows<'_>) -> Result<(), Status> {
+        if changes.is_one_command() {
             return Ok(());
         }
-        let stored = self.host.store.get();
+        if let Some(refusal) = changes.all().find_map(|write| self.host.own_refusal(write)) {
+            return Err(status::of_own(&refusal));
+        }
+        let service = changes.service();
         let is_new = |id: &InstanceId| service.is_some_and(|it| it.service.id == *id || it.has_sidecar(id));
         let (mut needed, mut unknown) = (Vec::new(), None);
-        for write in writes {
-            let rights = stored.offers.rights_for(write, catalog);
+        for write in changes.all() {
+            let rights = rows.offers.rights_for(write, rows.catalog);
             match write {
                 HostWrite::Check(check) if rights.is_none() => {
                     unknown = unknown.or(check.definition.service.clone().filter(|id| !is_new(id)));
+                    // It may replace a check of another owner.
+                    let replaced = Row::Check(check.definition.id.clone());
+                    needed.extend(rows.offers.right_to_row(&replaced, rows.catalog));
                 }
                 HostWrite::Service { .. } | HostWrite::Check(_) => needed.extend(rights.unwrap_or_default()),
                 // They concern checks of the instance, or checks that an earlier change has registered.
@@ -53,20 +59,21 @@ impl Call {
                 | HostWrite::Report { .. } => {}
             }
         }
-        if stored.rights.mode.is_some_and(|mode| mode != Mode::Open) {
-            self.require(needed).await?;
+        if self.host.store.get().rights.mode.is_some_and(|mode| mode != Mode::Open) {
+            needed.sort();
+            needed.dedup();
+            for asked in needed.chunks(HOST_RIGHTS_ASKED_MAX) {
+                self.require(asked).await?;
+            }
         }
-        match unknown.filter(|_| catalog.is_complete) {
+        match unknown.filter(|_| rows.catalog.is_complete) {
             Some(id) => Err(Error::from(Rejection::UnknownInstance(id)).into()),
             None => Ok(()),
         }
     }
 
     /// Fails if the client lacks one of these rights. Without a server, only the known ones count.
-    async fn require(&self, mut needed: Vec<Right>) -> Result<(), Status> {
-        needed.sort();
-        needed.dedup();
-        needed.truncate(HOST_RIGHTS_ASKED_MAX);
+    async fn require(&self, needed: &[Right]) -> Result<(), Status> {
         let (stored, hash) = (self.host.store.get(), TokenHash::of(self.token.as_ref()));
         let now = self.host.clock.wall();
         let are_known = needed.iter().all(|right| stored.rights.allows(&hash, right, now));
@@ -74,13 +81,15 @@ impl Call {
             return Ok(());
         }
         let mut request = ServerRequest::own(Method::GET, NEUTRAL_ROUTE, "");
-        Inquiry::attach(&mut request, hash, needed.clone());
+        Inquiry::attach(&mut request, hash, needed.to_vec());
         let patience = if are_known { READ_TIME } else { ANSWER_TIME };
         let Ok(Ok(answer)) = timeout(patience, self.host.call_as(self.token.as_ref(), request)).await else {
             return if are_known { Ok(()) } else { Err(not_ready("the agent reaches no server")) };
         };
-        // An overloaded server may refuse without a statement. Each write is then checked by itself.
-        let Some(statement) = answer.statement() else { return Ok(()) };
+        // An overloaded server may refuse without a statement. A part that is kept for later needs its right now.
+        let Some(statement) = answer.statement() else {
+            return if are_known { Ok(()) } else { Err(not_ready(&answer.text())) };
+        };
         let subject = match needed.iter().find(|right| !statement.granted.contains(right)) {
             None => return Ok(()),
             Some(Right::Service(name)) => format!("the service {:?}", name.as_str()),
@@ -95,21 +104,5 @@ impl Call {
             Reason::NoRule
         };
         Err(of_refusal(reason, format!("permission denied: the registration needs to write {subject}")))
-    }
-
-    /// Status of a failed registration. It is no refusal if a server has written the instance, and then refused
-    /// its sidecar.
-    pub(super) async fn after_refusal(
-        &self,
-        failure: Status,
-        service: Option<&ServiceOffer>,
-        before: &Catalog,
-    ) -> Status {
-        let Some(offer) = service.filter(|offer| offer.sidecar.is_some()) else { return failure };
-        let (after, id) = (self.newest_catalog().await, &offer.service.id);
-        let is_written = after.instances.get(id).is_some_and(|row| {
-            row.service == offer.service && before.instances.get(id).is_none_or(|earlier| earlier != row)
-        });
-        if is_written { status::of_part(&failure) } else { failure }
     }
 }

@@ -18,7 +18,11 @@ use spine_core::{
 use spine_native::registration::decode::DecodedRegistration;
 use spine_registry::Error;
 
-use super::{Cause, status};
+use super::{
+    Cause,
+    grants::{self, Grant},
+    status,
+};
 use crate::{
     catalog::Catalog,
     offers::{Offers, Origin, Row, SidecarOffer},
@@ -34,35 +38,99 @@ pub(super) struct HostRows<'a> {
     pub(super) catalog: &'a Catalog,
 }
 
+/// Registration that names no node, or the host's.
+pub(super) struct NativeRegistration {
+    pub(super) decoded: DecodedRegistration,
+    pub(super) form: WriteForm,
+    /// True if its repetition gives the instance no lease.
+    pub(super) never_expires: bool,
+    pub(super) grant: Grant,
+}
+
+impl NativeRegistration {
+    /// Id of its instance.
+    pub(super) fn id(&self) -> Option<&InstanceId> {
+        self.decoded.main.registration.register.service.as_ref().map(|service| &service.id)
+    }
+}
+
 /// Meaning of a registration.
 pub(super) enum Plan {
     /// It doesn't belong to the host.
     PassOn,
     /// It describes an instance of the host, and belongs to a server's node for this cause and reason.
     Stray(Cause, Option<String>),
-    /// It makes these changes, in this order.
-    Offer(Vec<HostWrite>),
+    /// It changes the host's offers.
+    Offer(Changes),
     /// It writes back a sidecar, with these settings.
     Sidecar(SidecarOffer),
 }
 
-impl HostRows<'_> {
-    /// True if a registration that names no node, or the host's, may belong to the host.
-    pub(super) fn concerns(self, decoded: &DecodedRegistration, form: WriteForm) -> bool {
-        let stated = &decoded.main.registration.register;
-        if form == WriteForm::Amendment { self.owns_part_of(stated) } else { self.takes_unnamed(stated) }
+/// Changes of one registration, in their order. Each is one request.
+pub(super) struct Changes {
+    /// Checks that don't need the instance, and then the instance. A server may refuse each.
+    pub(super) refusable: Vec<HostWrite>,
+    /// Checks that need the instance, removals of checks, and reports. The last two can't be undone.
+    pub(super) following: Vec<HostWrite>,
+}
+
+impl Changes {
+    pub(super) fn all(&self) -> impl Iterator<Item = &HostWrite> {
+        self.refusable.iter().chain(&self.following)
     }
 
-    /// Plans a registration that names no node, or the host's.
-    pub(super) fn plan(self, decoded: &DecodedRegistration, form: WriteForm) -> Result<Plan, Error> {
+    pub(super) fn service(&self) -> Option<&ServiceOffer> {
+        if let HostWrite::Service { service, .. } = self.refusable.last()? { Some(service) } else { None }
+    }
+
+    /// True if a server makes them in one step.
+    pub(super) fn is_one_command(&self) -> bool {
+        self.all().count() == 1 && self.service().is_none_or(|offer| offer.sidecar.is_none())
+    }
+}
+
+impl HostRows<'_> {
+    /// True if a registration may belong to the host.
+    pub(super) fn concerns(self, asked: &NativeRegistration) -> bool {
+        let stated = &asked.decoded.main.registration.register;
+        if asked.form == WriteForm::Amendment {
+            self.owns_part_of(stated)
+        } else {
+            self.takes_unnamed(stated)
+        }
+    }
+
+    /// Decides what a registration does.
+    pub(super) fn plan(self, asked: &NativeRegistration) -> Result<Plan, tonic::Status> {
+        let plan = self.plan_with_both_apis(asked)?;
+        let (Plan::Offer(_) | Plan::Sidecar(_), Grant::NativeOnly { is_beside_server }) =
+            (&plan, asked.grant)
+        else {
+            return Ok(plan);
+        };
+        // A server's node stands in for the host, unless that gives the instance a wrong address or a second row.
+        let service = asked.decoded.main.registration.register.service.as_ref();
+        let works_on_server = service.is_some_and(|service| {
+            (!service.address.is_empty() || is_beside_server)
+                && !self.offers.owns(&Row::Service(service.id.clone()))
+        });
+        if works_on_server {
+            Ok(Plan::Stray(Cause::NativeGrant, None))
+        } else {
+            Err(grants::refusal(self.name))
+        }
+    }
+
+    fn plan_with_both_apis(self, asked: &NativeRegistration) -> Result<Plan, Error> {
+        let (decoded, form) = (&asked.decoded, asked.form);
         let stated = &decoded.main.registration.register;
-        if !self.concerns(decoded, form) {
+        if !self.concerns(asked) {
             let is_local = form == WriteForm::Native
                 && stated.service.as_ref().is_some_and(|service| self.is_own_address(&service.address));
             return Ok(if is_local { Plan::Stray(Cause::LeaseOrNode, None) } else { Plan::PassOn });
         }
         let whole = self.completed(decoded);
-        if let Some(id) = stated.service.as_ref().map(|service| &service.id)
+        if let Some(id) = asked.id()
             && let Some(instance) = self.offers.instance_of_sidecar(id, self.catalog)
             && let Some(row) = self.catalog.instances.get(id)
         {
@@ -73,8 +141,8 @@ impl HostRows<'_> {
         }
         Command::Registration(whole.clone().into()).check_sent()?;
         let sidecar = decoded.sidecar.as_ref().map(|sidecar| self.completed_sidecar(sidecar));
-        match self.writes(&whole, sidecar.as_ref(), form) {
-            Ok(writes) => Ok(Plan::Offer(writes)),
+        match self.changes(&whole, sidecar.as_ref(), form) {
+            Ok(changes) => Ok(Plan::Offer(changes)),
             // A server's write would be undone, or would list the instance twice.
             Err(error) if self.owns_part_of(stated) || decoded.sidecar.is_some() => Err(error),
             Err(error) => Ok(Plan::Stray(Cause::UnkeepablePart, Some(error.to_string()))),
@@ -190,12 +258,12 @@ impl HostRows<'_> {
     }
 
     /// Changes that give the host this registration. The error names a part that no agent can keep.
-    fn writes(
+    fn changes(
         self,
         whole: &Registration,
         sidecar: Option<&Registration>,
         form: WriteForm,
-    ) -> Result<Vec<HostWrite>, Error> {
+    ) -> Result<Changes, Error> {
         let Register { service, checks, existing, node_update, heartbeat, .. } = &whole.register;
         if heartbeat.is_some() {
             return Err(unkeepable("a lease"));
@@ -218,24 +286,33 @@ impl HostRows<'_> {
             id.is_some() && offer.definition.service.as_ref() == id && !offer.is_maintenance()
         });
 
-        let mut writes = Vec::new();
+        let sidecar_id = sidecar.and_then(|sidecar| Some(&sidecar.register.service.as_ref()?.id));
+        let needs_instance = |CheckOffer { definition, details, .. }: &CheckOffer| {
+            let aliased = details.alias_service.iter().filter(|_| details.alias_node.is_none());
+            definition.service.iter().chain(aliased).any(|needed| [id, sidecar_id].contains(&Some(needed)))
+        };
+        let (mut refusable, mut following) = (Vec::new(), Vec::new());
+        for offer in others {
+            let writes = if needs_instance(&offer) { &mut following } else { &mut refusable };
+            writes.push(HostWrite::Check(offer.into()));
+        }
         if let Some(service) = service {
             let replaces = *existing == ExistingChecks::Replace;
             let sidecar_in_maintenance = sidecar.and_then(|sidecar| {
-                let id = &sidecar.register.service.as_ref()?.id;
+                let id = sidecar_id?;
                 self.maintenances(id).next().map(|_| (id, &sidecar.register.checks))
             });
             let keeps_some = left_alone.iter().any(|check| check.service.as_ref() == id)
                 || self.has_others_maintenance(&service.id)
                 || sidecar_in_maintenance.is_some();
             let offer = service_offer(service, whole, sidecar)?.into();
-            writes.push(HostWrite::Service {
+            refusable.push(HostWrite::Service {
                 service: offer,
                 checks: own,
                 replaces_checks: replaces && !keeps_some,
             });
             if replaces && keeps_some {
-                writes.extend(self.dropped_checks(&service.id, checks).map(HostWrite::RemoveCheck));
+                following.extend(self.dropped_checks(&service.id, checks).map(HostWrite::RemoveCheck));
                 if let Some((id, named)) = sidecar_in_maintenance {
                     // A sidecar without checks gets two from the server.
                     let is_default = |check: &CheckId| {
@@ -243,13 +320,12 @@ impl HostRows<'_> {
                             && (1..=2).any(|number| check.as_str() == format!("service:{id}:{number}"))
                     };
                     let dropped = self.dropped_checks(id, named).filter(|check| !is_default(check));
-                    writes.extend(dropped.map(HostWrite::RemoveCheck));
+                    following.extend(dropped.map(HostWrite::RemoveCheck));
                 }
             }
         }
-        writes.extend(others.into_iter().map(|offer| HostWrite::Check(offer.into())));
-        writes.extend(stated.into_iter().filter_map(|check| self.first_report(check, *existing)));
-        Ok(writes)
+        following.extend(stated.into_iter().filter_map(|check| self.first_report(check, *existing)));
+        Ok(Changes { refusable, following })
     }
 
     /// True if the maintenance of an instance was begun at a server. A request that replaces checks would end it.

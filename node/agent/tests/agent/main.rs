@@ -22,3 +22,4 @@ mod sidecars;
 mod site;
 mod support;
 mod unsent;
+mod whole;

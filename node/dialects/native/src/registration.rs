@@ -100,16 +100,8 @@ impl Api {
         sidecar: &Registration,
         main: &Registration,
     ) -> Result<(), Error> {
-        let mut draft = sidecar.clone();
-        let (Some(own), Some(instance)) = (&mut draft.register.service, &main.register.service) else {
-            return Ok(());
-        };
-        own.port = own.port.max(1);
+        let Some(own) = &sidecar.register.service else { return Ok(()) };
         let need = Need::named(Access::Write, Resource::Service, own.name.as_str());
-        let proxy = Arc::make_mut(draft.service.proxy.get_or_insert_default());
-        (proxy.destination, proxy.destination_id) =
-            (instance.name.as_str().into(), instance.id.as_str().into());
-        Command::Registration(draft.into()).check_sent()?;
         let is_on_host = self.replaced_by(cx, main).await?.is_on_host;
         self.registry.newest_view(cx).require(need)?;
         if is_on_host {

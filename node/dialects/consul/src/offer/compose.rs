@@ -3,17 +3,21 @@
 
 use std::sync::Arc;
 
+use serde_json::{Map, Value};
 use spine_core::{
-    CheckDefinition, CheckDetails, CheckId, Index, Instance, InstanceId, NodeName, Service, ServiceDetails,
-    Status, limits::OUTPUT_BYTES_MAX,
+    CheckDefinition, CheckDetails, CheckId, InstanceId, Service, ServiceDetails, Status,
+    limits::OUTPUT_BYTES_MAX, mesh::Proxy,
 };
 use spine_model::{
-    Ignored, Reader,
-    catalog::{CheckBody, ServiceBody},
+    Ignored, OneOrMany,
+    catalog::{
+        AddressBody, CheckBody, ConnectBody, LocalityBody, PortBody, ProxyBody, ServiceBody, UpstreamBody,
+        WeightsBody,
+    },
 };
 
-use super::{CheckOffer, CheckSource, HostWrite, InvalidOffer, Put, ServiceOffer, escaped, json};
-use crate::{agent::service::NO_HEARTBEATS, error::Failure, wire::AgentServiceWire};
+use super::{CheckOffer, CheckSource, HostWrite, InvalidOffer, Put, ServiceOffer, escaped};
+use crate::agent::service::NO_HEARTBEATS;
 
 /// Setting of a proxy by which Consul's API gives the port of its metrics.
 const METRICS_ADDRESS: &str = "envoy_prometheus_bind_addr";
@@ -24,7 +28,7 @@ impl ServiceOffer {
     /// # Errors
     /// An agent's routes can't register it.
     pub fn of_service(service: &Service, details: &ServiceDetails) -> Result<Self, InvalidOffer> {
-        Ok(Self::new(body_of(service, details)?, &mut Ignored::default())?.0)
+        Ok(Self::new(body_of(service, details), &mut Ignored::default())?.0)
     }
 
     /// The same service with a sidecar, which a server completes.
@@ -38,7 +42,7 @@ impl ServiceOffer {
         checks: &[CheckOffer],
     ) -> Result<Self, InvalidOffer> {
         let checks = checks.iter().filter_map(CheckOffer::body).cloned().collect();
-        self.body.connect.sidecar_service = Some(ServiceBody { checks, ..body_of(sidecar, details)? }.into());
+        self.body.connect.sidecar_service = Some(ServiceBody { checks, ..body_of(sidecar, details) }.into());
         Ok(Self::new(self.body, &mut Ignored::default())?.0)
     }
 
@@ -67,30 +71,68 @@ impl ServiceOffer {
     }
 }
 
-/// Body of a service: the form in which an agent shows it, read back.
-fn body_of(service: &Service, details: &ServiceDetails) -> Result<ServiceBody, Failure> {
-    let row = Instance {
-        node: any_node(),
-        service: service.clone(),
-        details: details.clone(),
-        content: 0,
-        create_index: Index(0),
-        modify_index: Index(0),
-    };
-    let (mut body, _) =
-        Reader::LENIENT.read_json::<ServiceBody>(json(&AgentServiceWire::of(&row, "")).as_bytes())?;
-    body.name = std::mem::take(&mut body.service);
-    if let Some(port) = details.proxy.as_ref().map(|proxy| proxy.metrics_port).filter(|port| *port != 0) {
-        let address = body.proxy.config.entry(METRICS_ADDRESS).or_insert(serde_json::Value::Null);
-        let host =
-            address.as_str().and_then(|address| address.rsplit_once(':')).map_or("0.0.0.0", |(host, _)| host);
-        *address = format!("{host}:{port}").into();
+/// Body whose conversion gives this service.
+fn body_of(service: &Service, details: &ServiceDetails) -> ServiceBody {
+    let ports = details.ports.iter();
+    let tagged = service.tagged_addresses.iter();
+    let (locality, weights) = (&details.locality, service.weights);
+    ServiceBody {
+        id: service.id.to_string(),
+        name: service.name.to_string(),
+        kind: service.kind.to_string(),
+        tags: service.tags.iter().map(ToString::to_string).collect(),
+        address: service.address.to_string(),
+        port: service.port,
+        ports: ports
+            .map(|it| PortBody { name: it.name.to_string(), port: it.port, default: it.is_default })
+            .collect(),
+        locality: LocalityBody { region: locality.region.to_string(), zone: locality.zone.to_string() },
+        tagged_addresses: tagged
+            .map(|(tag, at)| {
+                (tag.to_string(), AddressBody { address: at.address.to_string(), port: at.port })
+            })
+            .collect(),
+        socket_path: service.socket_path.to_string(),
+        meta: service.meta.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
+        weights: WeightsBody { passing: Some(weights.passing), warning: Some(weights.warning) },
+        enable_tag_override: service.enable_tag_override,
+        proxy: details.proxy.as_deref().map_or_default(proxy_body),
+        connect: ConnectBody { native: details.is_mesh_native, sidecar_service: None },
+        ..ServiceBody::default()
     }
-    Ok(body)
 }
 
-fn any_node() -> NodeName {
-    NodeName::parse("host").expect("it is a valid name")
+/// Bodies are compared with stored ones, so this has the same constant fields as an agent's response.
+fn proxy_body(proxy: &Proxy) -> ProxyBody {
+    // The core keeps free-form settings as a JSON object, or as an empty text.
+    let settings = |text: &str| serde_json::from_str::<Map<_, _>>(text).unwrap_or_default();
+    let mut config = settings(&proxy.config);
+    if proxy.metrics_port != 0 {
+        let address = config.entry(METRICS_ADDRESS).or_insert(Value::Null);
+        let host =
+            address.as_str().and_then(|address| address.rsplit_once(':')).map_or("0.0.0.0", |(host, _)| host);
+        *address = format!("{host}:{}", proxy.metrics_port).into();
+    }
+    let upstreams = proxy.upstreams.iter().map(|upstream| UpstreamBody {
+        destination_type: "service".to_owned(),
+        destination_name: upstream.service.to_string(),
+        destination_port: upstream.port_name.to_string(),
+        datacenter: upstream.datacenter.to_string(),
+        local_bind_address: upstream.bind_address.to_string(),
+        local_bind_port: upstream.bind_port,
+        config: settings(&upstream.config),
+        ..UpstreamBody::default()
+    });
+    ProxyBody {
+        destination_service_name: proxy.destination.to_string(),
+        destination_service_id: proxy.destination_id.to_string(),
+        local_service_address: proxy.local_address.to_string(),
+        local_service_port: proxy.local_port,
+        config,
+        upstreams: OneOrMany(upstreams.collect()),
+        expose: Map::new().into(),
+        ..ProxyBody::default()
+    }
 }
 
 impl CheckOffer {

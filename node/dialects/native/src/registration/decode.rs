@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde_json::{Map, Value};
 use spine_core::{
-    CheckDefinition, CheckDetails, CheckId, CheckKind, ExistingChecks, GrpcProbe, HttpProbe, InstanceId,
-    InstanceUpdate, Locality, NodeDefinition, NodeDetails, NodeName, Pace, PartialRegistration, Register,
-    Registration, Service, ServiceAddress, ServiceChange, ServiceDetails, ServiceName, ServicePort, TcpProbe,
-    Thresholds, Ttl, UnstatedFields, Weights,
+    CheckDefinition, CheckDetails, CheckId, CheckKind, Command, ExistingChecks, GrpcProbe, HttpProbe,
+    InstanceId, InstanceUpdate, Locality, NodeDefinition, NodeDetails, NodeName, Pace, PartialRegistration,
+    Register, Registration, Service, ServiceAddress, ServiceChange, ServiceDetails, ServiceName, ServicePort,
+    TcpProbe, Thresholds, Ttl, UnstatedFields, Weights,
     mesh::{PROXY_KIND, Proxy, SIDECAR_SUFFIX, Upstream},
 };
 use spine_model::config_entry::{Check, settings::UpstreamSettings};
@@ -120,6 +120,14 @@ fn sidecar(wire: v1::Sidecar, main: &Registration) -> Decoded<PartialRegistratio
     };
     let mut sidecar = with_rows(register, Some(service), checks)?;
     sidecar.unstated.maintenance = true;
+    // It is completed only after its instance is written, so a draft is validated now.
+    let mut draft = sidecar.registration.clone();
+    if let Some(own) = &mut draft.register.service {
+        own.port = own.port.max(1);
+    }
+    let proxy = Arc::make_mut(draft.service.proxy.get_or_insert_default());
+    (proxy.destination, proxy.destination_id) = (instance.name.as_str().into(), instance.id.as_str().into());
+    Command::Registration(draft.into()).check_sent()?;
     Ok(sidecar)
 }
 
