@@ -5,17 +5,14 @@ use axum::{Json, body::Body, response::IntoResponse};
 use http::{Method, Response, StatusCode, request::Parts};
 use serde_json::json;
 use spine_consul::{AtAgent, Classified, classify, host::path};
-use spine_server::{
-    config::Secret,
-    definitions::{DefinitionError, Definitions},
-};
+use spine_server::definitions::{DefinitionError, Definitions};
 use tokio::time::Instant;
 
 use super::{
     copy,
     host::Host,
     lease::Presence,
-    offers::{FileOffers, Offers, Right, Row},
+    offers::{Offers, Right, Row},
     proxy::{deferred, own_refusal, refusal, response},
     servers::{Answer, NoAnswer, ServerRequest},
     statements::Inquiry,
@@ -188,7 +185,7 @@ impl Host {
     ) -> Result<Reloaded, DefinitionError> {
         let lock = self.sync_lock.write().await;
         let before = self.store.get();
-        self.store.change(|stored| stored.offers.apply_files(&file_offers(&definitions)));
+        self.store.change(|stored| stored.offers.apply_files(&definitions));
         self.pauses.lock().end_all();
         let round = if self.servers.may_have_leader() {
             sync::round(self, &lock, Removals::UnlessFileRefused).await.ok()
@@ -212,16 +209,6 @@ impl Host {
         }
         self.definitions.send_replace(definitions.into());
         Ok(if round.is_some() { Reloaded::Applied } else { Reloaded::Deferred })
-    }
-}
-
-pub(super) fn file_offers(definitions: &Definitions) -> FileOffers {
-    let token = |token: &Option<Secret>| token.as_ref().map(|token| Token::from(token.expose()));
-    FileOffers {
-        services: definitions.services.iter().map(|it| (it.offer.clone(), token(&it.token))).collect(),
-        checks: definitions.checks.iter().map(|it| (it.offer.clone(), token(&it.token))).collect(),
-        is_complete: definitions.is_complete,
-        whole_services: definitions.whole_services.clone(),
     }
 }
 

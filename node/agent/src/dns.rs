@@ -11,8 +11,8 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use futures::FutureExt;
 use http::{HeaderValue, Method};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use spine_consul::host::{DNS_PROFILE, path};
+use spine_dns::Transport;
 use spine_replica::world::{
     net::{Listener, Net, Stream},
     rng::Rng,
@@ -50,23 +50,8 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Time after which a kept response replaces that of an overloaded server. Resolvers give up after 5 s.
 const OVERLOAD_WAIT_MAX: Duration = Duration::from_millis(3_500);
 
-/// Transport of a question. Responses over UDP may be cut, so they are kept apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum Transport {
-    Udp,
-    Tcp,
-}
-
-impl From<Transport> for spine_dns::Transport {
-    fn from(transport: Transport) -> Self {
-        match transport {
-            Transport::Udp => Self::Udp,
-            Transport::Tcp => Self::Tcp,
-        }
-    }
-}
-
-/// Question without what differs each time: see [`message::recognizable`].
+/// Question without what differs each time: see [`message::recognizable`]. Responses over UDP may be cut, so they
+/// are kept apart.
 pub(super) type QuestionKey = (Transport, Box<[u8]>);
 
 /// Relay between the host's programs and the servers.
@@ -214,7 +199,7 @@ impl DnsRelay {
                 return Some(response);
             }
         }
-        Some(recursors.ask(question, transport.into()).await.unwrap_or_else(|| message::failure(question)))
+        Some(recursors.ask(question, transport).await.unwrap_or_else(|| message::failure(question)))
     }
 
     /// Response of a server, or one from what the agent has last learned.
@@ -270,7 +255,7 @@ impl DnsRelay {
 
     async fn ask_servers(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
         if let Some(ports) = &self.ports {
-            return ports.ask(question, transport.into()).await;
+            return ports.ask(question, transport).await;
         }
         let target = match transport {
             Transport::Udp => format!("{}?transport=udp", path::DNS),
@@ -313,6 +298,7 @@ async fn send(socket: &DatagramSocket, response: &[u8], client: DatagramSender) 
 
 #[cfg(test)]
 mod tests {
+    use spine_dns::Transport;
     use spine_replica::World;
 
     use super::*;

@@ -411,7 +411,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
     let dialer = Dialer::new(world.net.clone(), tls);
     let definitions = settings.files.read_at_start()?;
 
-    // The files come first: a directory with nothing but an id counts as one of release 0.4.0.
+    // The files come first: a directory with nothing but an id counts as one that has lost their good forms.
     match settings.files.accept(&definitions) {
         Err(error) if !lease::has_node_id(directory) => return Err(unusable(error)),
         Err(error) => tracing::error!(%error, "can't keep the last good form of the definition files"),
@@ -453,7 +453,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         }
     }
     let store = Store::open(directory);
-    store.change(|stored| stored.offers.apply_files(&control::file_offers(&definitions)));
+    store.change(|stored| stored.offers.apply_files(&definitions));
     Ok(Host {
         name: settings.name.clone(),
         node,

@@ -260,8 +260,8 @@ mod tests {
     use spine_replica::World;
 
     use super::*;
-    use crate::dns::Transport;
     use crate::limits::AGENT_DNS_KEPT_BYTES_MAX;
+    use spine_dns::Transport;
 
     #[tokio::test]
     async fn kept_responses_of_dns_have_a_limit_and_survive_a_restart() {

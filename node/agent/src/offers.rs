@@ -16,13 +16,14 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    fmt,
     sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
+pub(super) use spine_consul::offer::Row;
 use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
 use spine_core::{CheckId, Index, InstanceId, Service, mesh::SIDECAR_SUFFIX};
+use spine_server::{config::Secret, definitions::Definitions};
 
 pub(super) use self::{
     plan::{Reason, Step, StepRequest},
@@ -116,14 +117,6 @@ pub(super) enum Origin {
     Adopted,
 }
 
-/// Identity of a row on the host's node.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Row {
-    Service(InstanceId),
-    Check(CheckId),
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Retired {
     row: Row,
@@ -138,17 +131,6 @@ pub(super) enum Fate<'a> {
     Removed,
     /// It is a sidecar, or somebody else has registered it.
     Unknown,
-}
-
-/// Offers of the definition files.
-#[derive(Clone, Debug, Default)]
-pub(super) struct FileOffers {
-    pub(super) services: Vec<(ServiceOffer, Option<Token>)>,
-    pub(super) checks: Vec<(CheckOffer, Option<Token>)>,
-    /// False if a file couldn't be read. Its definitions are then not removed.
-    pub(super) is_complete: bool,
-    /// Services whose checks are all known even then.
-    pub(super) whole_services: BTreeSet<InstanceId>,
 }
 
 impl Offers {
@@ -269,8 +251,9 @@ impl Offers {
 
     /// Makes the offers from files equal to these, and pending, so that no tombstone counts. Maintenances and
     /// checks that programs added stay.
-    pub(super) fn apply_files(&mut self, files: &FileOffers) {
-        let source = |token: &Option<Token>| Source::new(Origin::File, token.clone(), None);
+    pub(super) fn apply_files(&mut self, files: &Definitions) {
+        let source = |token| Source::new(Origin::File, token, None);
+        let token = |secret: &Option<Secret>| secret.as_ref().map(|secret| Token::from(secret.expose()));
         let is_known = |row: &Row| {
             let Row::Check(id) = row else { return files.is_complete };
             let service = self.checks.get(id).and_then(|check| check.content.definition.service.as_ref());
@@ -279,10 +262,10 @@ impl Offers {
         let mut undefined: BTreeMap<_, _> = self
             .sources()
             .filter(|(row, source)| source.origin == Origin::File && is_known(row))
-            .map(|(row, before)| (row, source(&before.token)))
+            .map(|(row, before)| (row, source(before.token.clone())))
             .collect();
-        for (service, token) in &files.services {
-            let mut service = service.clone();
+        for defined in &files.services {
+            let mut service = defined.offer.clone();
             undefined.remove(&Row::Service(service.service.id.clone()));
             if let Some(before) = self.services.get(&service.service.id)
                 && service.service.enable_tag_override
@@ -290,11 +273,11 @@ impl Offers {
             {
                 service = service.with_tags(&before.content.service.tags);
             }
-            self.put_service(service, source(token));
+            self.put_service(service, source(token(&defined.token)));
         }
-        for (check, token) in &files.checks {
-            undefined.remove(&Row::Check(check.definition.id.clone()));
-            self.put_check(check.clone(), source(token));
+        for check in &files.checks {
+            undefined.remove(&Row::Check(check.offer.definition.id.clone()));
+            self.put_check(check.offer.clone(), source(token(&check.token)));
         }
         for (row, source) in undefined {
             self.retire(&row, &source);
@@ -531,14 +514,5 @@ impl<T: PartialEq> Offer<T> {
                     && *before.content == content
             });
         Self { content: content.into(), source }
-    }
-}
-
-impl fmt::Display for Row {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Service(id) => write!(f, "service {:?}", id.as_str()),
-            Self::Check(id) => write!(f, "check {:?}", id.as_str()),
-        }
     }
 }

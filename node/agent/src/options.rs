@@ -315,7 +315,7 @@ impl Options {
         let data_dir = self.data_dir.clone().map_or_else(default_directory, Ok)?;
         let files = DefinitionFiles::new(FileOptions {
             directory: self.config_dir.clone(),
-            is_from_0_4: lease::has_node_id(&data_dir),
+            is_data_dir_used: lease::has_node_id(&data_dir),
             data_dir: data_dir.clone(),
             scripts: self.enable_local_script_checks.then_some(lease),
         });

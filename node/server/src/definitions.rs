@@ -49,7 +49,7 @@ pub struct FileOptions {
     /// Directory in which the last good texts are remembered.
     pub data_dir: PathBuf,
     /// True if the data directory was used before. It counts only while no files are remembered there.
-    pub is_from_0_4: bool,
+    pub is_data_dir_used: bool,
     /// Lease of the host, if script checks may run.
     pub scripts: Option<Duration>,
 }
@@ -165,7 +165,7 @@ impl DefinitionFiles {
     }
 
     /// Logs the warnings, and remembers the last good texts. Without a directory it writes, too, so that a new
-    /// installation isn't taken for one of release 0.4.0.
+    /// installation isn't taken for one that has lost them.
     ///
     /// # Errors
     /// The data directory can't be written.

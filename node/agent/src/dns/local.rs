@@ -12,12 +12,12 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use spine_consul::host::DnsProfile;
 use spine_dns::{
-    Settings,
+    Settings, Transport,
     copied::{CopiedService, ServiceQuestion, has_only_ipv4},
 };
 use tokio::time::Instant;
 
-use super::{Transport, message};
+use super::message;
 use crate::{
     copy::{CopyKey, ListId},
     corrections::corrected_list,
@@ -177,7 +177,7 @@ impl Profile {
 
     /// `None` if no list answers the message.
     fn read(&self, host: &Host, transport: Transport, message: &[u8]) -> Option<ListQuestion<'_>> {
-        let mut question = ServiceQuestion::of(message, transport.into(), &self.settings)?;
+        let mut question = ServiceQuestion::of(message, transport, &self.settings)?;
         let token = host.tokens.get(TokenKind::Default);
         if token.is_some() || !self.has_credential {
             return Some(ListQuestion {

@@ -11,6 +11,7 @@ use spine_consul::{
 };
 use spine_core::{NodeName, WallTime, access::Mode};
 use spine_registry::local::Local;
+use spine_server::definitions::Defined;
 use tower::ServiceExt;
 
 use super::*;
@@ -221,12 +222,17 @@ fn decode(target: &str, body: &str) -> HostWrite {
     HostWrite::decode(&http::Method::PUT, &target.parse().unwrap(), body.as_bytes(), None).unwrap().unwrap()
 }
 
-fn files(services: &[Value], is_complete: bool) -> FileOffers {
-    let mut files = FileOffers { is_complete, ..FileOffers::default() };
+fn files(services: &[Value], is_complete: bool) -> Definitions {
+    let mut files = Definitions::default();
+    files.is_complete = is_complete;
     for service in services {
         let (service, checks) = ServiceOffer::decode(service.to_string().as_bytes()).unwrap();
-        files.services.push((service, None));
-        files.checks.extend(checks.into_iter().map(|check| (check, None)));
+        files.services.push(Defined { offer: service, token: None, file: "a.json".into() });
+        files.checks.extend(checks.into_iter().map(|offer| Defined {
+            offer,
+            token: None,
+            file: "a.json".into(),
+        }));
     }
     files
 }

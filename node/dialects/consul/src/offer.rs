@@ -9,7 +9,7 @@ mod answer;
 mod compose;
 mod write;
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -63,6 +63,25 @@ pub struct CheckOffer {
 enum CheckSource {
     Body(#[serde(deserialize_with = "in_any_spelling")] Box<CheckBody>),
     Maintenance { service: Option<InstanceId>, reason: String },
+}
+
+/// Identity of a row on the node of an agent or a server. Services sort first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Row {
+    /// An instance.
+    Service(InstanceId),
+    /// A check.
+    Check(CheckId),
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Service(id) => write!(f, "service {:?}", id.as_str()),
+            Self::Check(id) => write!(f, "check {:?}", id.as_str()),
+        }
+    }
 }
 
 /// `PUT` request of an agent.
@@ -277,7 +296,7 @@ fn in_any_spelling<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer:
     read.map(|(body, _)| body).map_err(|error| serde::de::Error::custom(error.without_value()))
 }
 
-fn escaped(text: &str) -> impl std::fmt::Display {
+fn escaped(text: &str) -> impl fmt::Display {
     utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
 

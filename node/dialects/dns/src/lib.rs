@@ -70,8 +70,8 @@ pub struct Dns {
     credential: RwLock<Option<Credential>>,
 }
 
-/// Protocol that carried a message. It limits the size of the answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Protocol that carried a message. It limits the size of the answer. Agents store the names of its variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Transport {
     /// Datagrams. Their sender's address may be forged.
     Udp,

@@ -46,8 +46,8 @@ impl SourceFile {
 pub(super) struct Merger<'a> {
     options: &'a FileOptions,
     remembered: Memory,
-    /// True at the first start after an upgrade from release 0.4.0, or after a restore.
-    is_upgrade: bool,
+    /// True if a used data directory remembers no texts: after a restore, or an upgrade from release 0.4.0.
+    lacks_memory: bool,
     /// First wrong file that stops a start.
     inherited_error: Option<DefinitionError>,
     contents: BTreeMap<PathBuf, Content>,
@@ -60,7 +60,7 @@ impl<'a> Merger<'a> {
         let mut merger = Self {
             options,
             remembered: Memory::default(),
-            is_upgrade: false,
+            lacks_memory: false,
             inherited_error: None,
             contents: BTreeMap::new(),
             errors: Vec::new(),
@@ -72,7 +72,7 @@ impl<'a> Merger<'a> {
         };
         match memory {
             Ok(Some(memory)) => merger.remembered = memory,
-            Ok(None) => merger.is_upgrade = options.is_from_0_4,
+            Ok(None) => merger.lacks_memory = options.is_data_dir_used,
             Err(MemoryError::Damaged(path)) => merger.warn(format!(
                 "can't read {}: it is damaged; the last good definition files are lost",
                 path.display()
@@ -126,9 +126,7 @@ impl<'a> Merger<'a> {
                 continue;
             }
             let problem = first_of(&content.errors, DEFINITION_ERRORS_MAX, "; ");
-            if self.lacks_good_form(&path, &text) {
-                self.refuse_start(&path, &problem);
-            }
+            self.require_good_form(&path, &text, &problem);
             wrong.push((path.clone(), content, DefinitionError::Invalid { path, problem }));
         }
         for (path, readable, error) in wrong {
@@ -154,24 +152,24 @@ impl<'a> Merger<'a> {
         for (name, text) in self.remembered.files.clone() {
             let path = directory.join(name);
             let content = self.read(&path, &text.text);
-            if let Some(problem) = content.errors.first().filter(|_| text.is_from_0_4) {
-                self.refuse_start(&path, problem);
+            if let Some(problem) = content.errors.first() {
+                self.require_good_form(&path, &text.text, problem);
             }
             self.add_good(path, content, text);
         }
     }
 
-    /// True if a wrong file may have instances in the catalog, and no remembered text can stand in for it.
-    fn lacks_good_form(&self, path: &Path, text: &str) -> bool {
+    /// Stops the start for a wrong text, if its file may have instances in the catalog, and no remembered text can
+    /// stand in for it.
+    fn require_good_form(&mut self, path: &Path, text: &str, problem: &str) {
         let inherited = self.remembered.files.get(&name_of(path)).filter(|it| it.is_from_0_4);
-        self.is_upgrade
+        if self.lacks_memory
             || inherited.is_some_and(|it| it.text == text || !self.read(path, &it.text).errors.is_empty())
-    }
-
-    fn refuse_start(&mut self, path: &Path, problem: &str) {
-        let problem =
-            format!("{problem}. That could take its instances down; correct the file, and start again");
-        self.inherited_error.get_or_insert(DefinitionError::Invalid { path: path.to_owned(), problem });
+        {
+            let problem =
+                format!("{problem}. That could take its instances down; correct the file, and start again");
+            self.inherited_error.get_or_insert(DefinitionError::Invalid { path: path.to_owned(), problem });
+        }
     }
 
     /// Fails for a wrong file whose instances come from release 0.4.0 or a backup. Its readable part would take them

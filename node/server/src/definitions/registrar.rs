@@ -13,9 +13,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use serde::{Deserialize, Serialize};
-use spine_consul::offer::CheckOffer;
-use spine_core::{CheckId, InstanceId, Rejection, Service, access::Reason};
+use spine_consul::offer::{CheckOffer, Row};
+use spine_core::{InstanceId, Rejection, Service, access::Reason};
 use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_model::catalog::{AgentService, DetailedCheck, Sidecar};
 use spine_registry::Error;
@@ -31,7 +30,7 @@ const FILE_NAME: &str = "definition-rows.json";
 pub(crate) trait OwnNode: Send + Sync {
     /// Its services, and its checks with their services. The error is the reason why the cluster gave no
     /// answer.
-    async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String>;
+    async fn rows(&self) -> Result<BTreeMap<Row, Option<InstanceId>>, String>;
 
     /// True if the node of another server has an instance with the name, id, address and port of a service.
     async fn has_twin(&self, service: &Service) -> Result<bool, String>;
@@ -45,15 +44,7 @@ pub(crate) trait OwnNode: Send + Sync {
 pub(crate) enum Change {
     Service(Box<AgentService>, Option<Box<Sidecar>>),
     Check(Box<DetailedCheck>),
-    Removal(RowId),
-}
-
-/// Service or check of the node. Services sort first.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RowId {
-    Service(InstanceId),
-    Check(CheckId),
+    Removal(Row),
 }
 
 /// Reason why the node doesn't equal the files.
@@ -71,26 +62,26 @@ pub(crate) struct Registrar<N> {
     data_dir: PathBuf,
     accepted: Rows,
     /// Owned rows that stay although no file defines them, because a file is wrong.
-    kept: BTreeSet<RowId>,
+    kept: BTreeSet<Row>,
     /// Services whose checks are removed even then.
     whole_services: BTreeSet<InstanceId>,
     /// Rows that a file has defined, each with its token.
-    owned: BTreeMap<RowId, Option<String>>,
+    owned: BTreeMap<Row, Option<String>>,
     /// True until the checks that release 0.4.0 has registered are owned.
     is_adoption_due: bool,
     /// Last accepted registration of each row.
     sent: Rows,
     /// Services of the files that were last seen on the node of another server.
-    elsewhere: BTreeSet<RowId>,
+    elsewhere: BTreeSet<Row>,
     /// Rows whose refusal was logged.
-    logged: BTreeSet<RowId>,
+    logged: BTreeSet<Row>,
     is_settled: bool,
 }
 
-type Rows = BTreeMap<RowId, Row>;
+type Rows = BTreeMap<Row, DefinedRow>;
 
 #[derive(Clone, PartialEq)]
-struct Row {
+struct DefinedRow {
     /// `None` if it is registered together with its service.
     registration: Option<Change>,
     /// Service of a check or a sidecar.
@@ -118,12 +109,13 @@ struct Refusal {
 }
 
 impl<N: OwnNode> Registrar<N> {
-    /// Begins with the definitions of a start. Nothing is sent before [`settle`](Self::settle).
-    pub(crate) fn new(node: N, data_dir: &Path, definitions: &Definitions, is_upgrade: bool) -> Self {
+    /// Begins with the definitions of a start. Nothing is sent before [`settle`](Self::settle). `is_used`
+    /// is true if the data directory was used before.
+    pub(crate) fn new(node: N, data_dir: &Path, definitions: &Definitions, is_used: bool) -> Self {
         let stored = spine_file::read(data_dir.join(FILE_NAME), SAVED_FILE_BYTES_MAX).ok();
         let stored: Option<Vec<_>> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let is_adoption_due = is_upgrade && stored.is_none() && definitions.is_complete;
-        let owned: BTreeMap<RowId, Option<String>> = stored.into_iter().flatten().collect();
+        let is_adoption_due = is_used && stored.is_none() && definitions.is_complete;
+        let owned: BTreeMap<Row, Option<String>> = stored.into_iter().flatten().collect();
         let kept = owned.keys().filter(|_| !definitions.is_complete).cloned().collect();
         let accepted = rows(definitions);
         let is_settled = accepted.is_empty() && owned.is_empty();
@@ -198,7 +190,7 @@ impl<N: OwnNode> Registrar<N> {
         self.remove_obsolete(&refused).await
     }
 
-    async fn present(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, RegistrationError> {
+    async fn present(&self) -> Result<BTreeMap<Row, Option<InstanceId>>, RegistrationError> {
         self.node.rows().await.map_err(RegistrationError::Unavailable)
     }
 
@@ -207,7 +199,7 @@ impl<N: OwnNode> Registrar<N> {
         &mut self,
         wanted: &Rows,
         occasion: Occasion,
-    ) -> Result<BTreeSet<RowId>, RegistrationError> {
+    ) -> Result<BTreeSet<Row>, RegistrationError> {
         let present = self.present().await?;
         let before = self.owned.clone();
         if std::mem::take(&mut self.is_adoption_due) {
@@ -266,7 +258,7 @@ impl<N: OwnNode> Registrar<N> {
     /// server removes the shared instance when its own file goes.
     async fn forget_lost(
         &mut self,
-        present: &BTreeMap<RowId, Option<InstanceId>>,
+        present: &BTreeMap<Row, Option<InstanceId>>,
     ) -> Result<(), RegistrationError> {
         for (id, row) in self.accepted.iter().filter(|(id, _)| !present.contains_key(id)) {
             let Some(instance) = row.instance() else { continue };
@@ -280,7 +272,7 @@ impl<N: OwnNode> Registrar<N> {
     }
 
     /// Removes the owned rows that aren't defined any more. One whose removal is refused stays owned.
-    async fn remove_obsolete(&mut self, refused: &BTreeSet<RowId>) -> Result<(), RegistrationError> {
+    async fn remove_obsolete(&mut self, refused: &BTreeSet<Row>) -> Result<(), RegistrationError> {
         let mut obsolete = self.owned.clone();
         obsolete.retain(|id, _| !self.accepted.contains_key(id));
         let count = self.owned.len();
@@ -299,15 +291,15 @@ impl<N: OwnNode> Registrar<N> {
 
     async fn remove(
         &mut self,
-        id: &RowId,
+        id: &Row,
         token: Option<String>,
-        refused: &BTreeSet<RowId>,
+        refused: &BTreeSet<Row>,
     ) -> Result<(), RegistrationError> {
         // A removal looks at the nodes of other servers for an id that this node lacks, and each removal of a
         // service takes other rows with it. So the node is read again each time.
         if let Some(service) = self.present().await?.remove(id) {
             let is_whole = service.as_ref().is_some_and(|service| self.whole_services.contains(service));
-            let service = service.map(RowId::Service);
+            let service = service.map(Row::Service);
             // A refused service still has its former definition, which needs its checks.
             if (self.kept.contains(id) && !is_whole)
                 || service.as_ref().is_some_and(|it| refused.contains(it))
@@ -329,18 +321,18 @@ impl<N: OwnNode> Registrar<N> {
         Ok(())
     }
 
-    fn log_once(&mut self, id: &RowId, text: &str) {
+    fn log_once(&mut self, id: &Row, text: &str) {
         if self.logged.insert(id.clone()) {
             tracing::error!("{text}; it is tried again each minute");
         }
     }
 
     /// Owns the checks whose ids were generated for a service of the files. Their numbers may change.
-    fn adopt(&mut self, wanted: &Rows, present: &BTreeMap<RowId, Option<InstanceId>>) {
+    fn adopt(&mut self, wanted: &Rows, present: &BTreeMap<Row, Option<InstanceId>>) {
         for (id, service) in present {
-            if let (RowId::Check(check), Some(service)) = (id, service)
+            if let (Row::Check(check), Some(service)) = (id, service)
                 && let Some(row) =
-                    wanted.get(&RowId::Service(service.clone())).filter(|row| row.registration.is_some())
+                    wanted.get(&Row::Service(service.clone())).filter(|row| row.registration.is_some())
                 && let Some(suffix) = check.as_str().strip_prefix(&format!("service:{service}"))
                 && suffix.chars().all(|c| c == ':' || c.is_ascii_digit())
             {
@@ -377,7 +369,7 @@ impl<N: OwnNode> Registrar<N> {
     }
 }
 
-impl Row {
+impl DefinedRow {
     /// Instance that the row registers. `None` for a check or a sidecar.
     fn instance(&self) -> Option<&Service> {
         if let Some(Change::Service(converted, _)) = &self.registration {
@@ -387,8 +379,8 @@ impl Row {
         }
     }
 
-    fn belongs_to(&self, id: &RowId) -> bool {
-        matches!(id, RowId::Service(id) if self.service.as_ref() == Some(id))
+    fn belongs_to(&self, id: &Row) -> bool {
+        matches!(id, Row::Service(id) if self.service.as_ref() == Some(id))
     }
 }
 
@@ -412,16 +404,16 @@ fn may_pass(error: &Error) -> bool {
 
 /// A check with the token of its service is registered with it, so that the service is never listed without.
 fn rows(definitions: &Definitions) -> Rows {
-    fn row<T>(defined: &Defined<T>, registration: Option<Change>, service: Option<InstanceId>) -> Row {
+    fn row<T>(defined: &Defined<T>, registration: Option<Change>, service: Option<InstanceId>) -> DefinedRow {
         let token = defined.token.as_ref().map(|token| token.expose().to_owned());
-        Row { registration, service, token, file: defined.file.clone() }
+        DefinedRow { registration, service, token, file: defined.file.clone() }
     }
     let mut rows = Rows::new();
     for check in &definitions.checks {
         let definition = &check.offer.definition;
         let row =
             row(check, Some(Change::Check(for_servers(&check.offer).into())), definition.service.clone());
-        rows.insert(RowId::Check(definition.id.clone()), row);
+        rows.insert(Row::Check(definition.id.clone()), row);
     }
     for service in &definitions.services {
         let id = &service.offer.service.id;
@@ -429,21 +421,21 @@ fn rows(definitions: &Definitions) -> Rows {
         for check in &definitions.checks {
             if check.offer.definition.service.as_ref() == Some(id) && check.token == service.token {
                 rows.insert(
-                    RowId::Check(check.offer.definition.id.clone()),
+                    Row::Check(check.offer.definition.id.clone()),
                     row(check, None, Some(id.clone())),
                 );
                 checks.push(for_servers(&check.offer));
             }
         }
         if let Some(sidecar) = &service.offer.sidecar {
-            rows.entry(RowId::Service(sidecar.id.clone()))
+            rows.entry(Row::Service(sidecar.id.clone()))
                 .or_insert_with(|| row(service, None, Some(id.clone())));
         }
         let offer = &service.offer;
         let converted =
             AgentService { service: offer.service.clone(), details: offer.details.clone(), checks };
         let registration = Change::Service(converted.into(), offer.whole_sidecar().map(Box::new));
-        rows.insert(RowId::Service(id.clone()), row(service, Some(registration), None));
+        rows.insert(Row::Service(id.clone()), row(service, Some(registration), None));
     }
     rows
 }

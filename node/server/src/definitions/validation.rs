@@ -53,7 +53,8 @@ impl Validation {
 
     fn add_definitions(&mut self, paths: &[&PathBuf], scripts: Option<Duration>) {
         let files = SourceFile::read_all(self.list(paths));
-        let options = FileOptions { directory: None, data_dir: PathBuf::new(), is_from_0_4: false, scripts };
+        let options =
+            FileOptions { directory: None, data_dir: PathBuf::new(), is_data_dir_used: false, scripts };
         let mut merger = Merger::new(&options, Ok(None));
         merger.add_all(files);
         let (mut definitions, errors) = merger.finish();

@@ -8,7 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use spine_consul::ServerTokens;
+use spine_consul::{ServerTokens, offer::Row};
 use spine_core::{
     Command, Deregister, Dialect, ExistingChecks, FindInstance, InstanceHealth, InstanceId, InstanceKey,
     Members, NodeChecks, NodeName, NodeServices, Register, Registration, Scope, Service, Target, Ttl,
@@ -30,7 +30,7 @@ use crate::{
     config::Config,
     definitions::{
         DefinitionError, DefinitionFiles, Definitions, FileOptions,
-        registrar::{Change, OwnNode, Registrar, RowId},
+        registrar::{Change, OwnNode, Registrar},
     },
 };
 
@@ -53,12 +53,12 @@ impl FilesAtStart {
         let files = DefinitionFiles::new(FileOptions {
             directory: config.definitions_dir.clone(),
             data_dir: data_dir.to_owned(),
-            is_from_0_4: is_used,
+            is_data_dir_used: is_used,
             scripts: None,
         });
         let definitions = files.read_at_start()?;
         // A first start may be interrupted while it waits for other servers. The next one must not take the
-        // directory for one of release 0.4.0. A used directory is written only under the node's lock.
+        // directory for one that has lost its good texts. A used directory is written only under the node's lock.
         if !is_used && world.files.create_dir(data_dir).is_ok() {
             accept(&files, &definitions);
         }
@@ -204,16 +204,16 @@ impl ServerNode {
         Ok(Registration::from(register).with_checks([check]).into_command(self.registry.rules()))
     }
 
-    async fn read_rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, Error> {
+    async fn read_rows(&self) -> Result<BTreeMap<Row, Option<InstanceId>>, Error> {
         let view = self.registry.consistent_view(&Context::new(Dialect::Internal)).await?;
         let mut rows = BTreeMap::new();
         let node = view.ask(&NodeServices { node: self.name.as_str().into() })?.value;
         for instance in node.iter().flat_map(|node| &node.instances) {
-            rows.insert(RowId::Service(instance.service.id.clone()), None);
+            rows.insert(Row::Service(instance.service.id.clone()), None);
         }
         for found in view.ask(&NodeChecks(self.name.clone()))?.value {
             let check = &found.check.definition;
-            rows.insert(RowId::Check(check.id.clone()), check.service.clone());
+            rows.insert(Row::Check(check.id.clone()), check.service.clone());
         }
         Ok(rows)
     }
@@ -241,7 +241,7 @@ impl ServerNode {
 
 #[async_trait]
 impl OwnNode for ServerNode {
-    async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String> {
+    async fn rows(&self) -> Result<BTreeMap<Row, Option<InstanceId>>, String> {
         self.read_rows().await.map_err(|error| error.to_string())
     }
 
@@ -261,12 +261,12 @@ impl OwnNode for ServerNode {
             }
             Change::Check(check) => self.check_registration(&cx, *check).await?,
             // These rows belong to the cluster, even if a file has used their ids.
-            Change::Removal(RowId::Service(id)) if id.as_str() == "consul" => return Ok(()),
-            Change::Removal(RowId::Check(id)) if id.as_str() == "serfHealth" => return Ok(()),
-            Change::Removal(RowId::Service(id)) => {
+            Change::Removal(Row::Service(id)) if id.as_str() == "consul" => return Ok(()),
+            Change::Removal(Row::Check(id)) if id.as_str() == "serfHealth" => return Ok(()),
+            Change::Removal(Row::Service(id)) => {
                 Command::Deregister(Deregister { node, target: Target::Instance(id), scope })
             }
-            Change::Removal(RowId::Check(id)) => {
+            Change::Removal(Row::Check(id)) => {
                 Command::Deregister(Deregister { node, target: Target::Check(id), scope })
             }
         };

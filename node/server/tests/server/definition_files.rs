@@ -57,7 +57,7 @@ impl Host {
         let options = FileOptions {
             directory: Some(root.path().join("conf")),
             data_dir: root.path().join("data"),
-            is_from_0_4: false,
+            is_data_dir_used: false,
             scripts: None,
         };
         let host = Self { root, options };
@@ -401,7 +401,7 @@ fn a_wrong_file_that_release_0_4_0_has_read_stops_the_start_until_it_is_correcte
     // The data come from that release itself, or from a later one that went on reading the file its way.
     for memory in [None, Some(marked)] {
         let mut host = Host::with(&[("a.hcl", wrong)]);
-        host.options.is_from_0_4 = true;
+        host.options.is_data_dir_used = true;
         fs::create_dir(&host.options.data_dir).unwrap();
         if let Some(memory) = memory {
             fs::write(host.options.data_dir.join("definition-files.json"), memory.to_string()).unwrap();
@@ -423,7 +423,7 @@ fn an_upgrade_says_nothing_about_a_file_that_reads_the_same() {
     let text = FULL_HCL.replace("\"wan\" {", "{ wan {").replace("\"10.0.0.1\"", "\"10.0.0.1\" }");
     for (name, text) in [("a.hcl", text.as_str()), ("a.json", FULL_JSON)] {
         let mut host = Host::with(&[(name, text)]);
-        host.options.is_from_0_4 = true;
+        host.options.is_data_dir_used = true;
         let read = host.start();
         assert_eq!((ids(&read).as_str(), &read.warnings), ("web1 service:web1", &vec![]));
     }
@@ -434,6 +434,6 @@ fn a_new_installation_without_files_stays_strict() {
     let mut host = Host::with(&[("a.hcl", r#"service { name = "a" prot = 1 }"#)]);
     let directory = host.options.directory.take();
     host.start();
-    host.options = FileOptions { directory, is_from_0_4: true, ..host.options };
+    host.options = FileOptions { directory, is_data_dir_used: true, ..host.options };
     assert!(host.start().has_errors());
 }

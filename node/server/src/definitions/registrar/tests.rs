@@ -22,8 +22,8 @@ type Node = Arc<Mutex<Cluster>>;
 
 #[async_trait]
 impl OwnNode for Node {
-    async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String> {
-        Ok(self.lock().own.iter().map(|id| (RowId::Service(InstanceId::parse(id).unwrap()), None)).collect())
+    async fn rows(&self) -> Result<BTreeMap<Row, Option<InstanceId>>, String> {
+        Ok(self.lock().own.iter().map(|id| (Row::Service(InstanceId::parse(id).unwrap()), None)).collect())
     }
 
     async fn has_twin(&self, service: &Service) -> Result<bool, String> {
@@ -34,8 +34,8 @@ impl OwnNode for Node {
         let mut cluster = self.lock();
         let (is_removal, id) = match change {
             Change::Service(converted, _) => (false, converted.service.id.as_str()),
-            Change::Removal(RowId::Service(id)) => (true, id.as_str()),
-            Change::Check(_) | Change::Removal(RowId::Check(_)) => panic!("these files have no checks"),
+            Change::Removal(Row::Service(id)) => (true, id.as_str()),
+            Change::Check(_) | Change::Removal(Row::Check(_)) => panic!("these files have no checks"),
         };
         let call = format!("{}{id}", if is_removal { '-' } else { '+' });
         cluster.calls.push(call.clone());
