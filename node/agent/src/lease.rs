@@ -144,7 +144,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             () = host.node_is_lost.notified() => {
                 lease.is_described = false;
                 lease.report(Presence::Unknown);
-                // Below feature level 8, a clone and its original take the node from each other.
+                // Reads may miss the node again after each registration, which must not become a busy loop.
                 sleep_until(began + RETRY_DELAY).await;
             }
         }
@@ -209,7 +209,7 @@ impl Lease<'_> {
                 problems: self.host.problems(),
             };
             let answer = self.call(ServerRequest::put_json(path::REGISTER, &registration)).await;
-            // Below feature level 8, a full quota refuses even the registration that the catalog has.
+            // A server that is busy or full refuses a registration, but no renewal.
             if !answer.as_ref().is_ok_and(|answer| matches!(answer.verdict(), Verdict::Full | Verdict::Busy))
             {
                 let outcome = match (renewal_outcome(&answer), answer) {
@@ -217,10 +217,6 @@ impl Lease<'_> {
                     (outcome, _) => outcome,
                 };
                 self.is_described = outcome == Renewal::Done;
-                if self.is_described {
-                    // A server of release 0.4.0 doesn't say which services of the host it has.
-                    self.host.store.change(|stored| stored.offers.mark_files_pending());
-                }
                 return outcome;
             }
             return match self.renew_only().await {

@@ -285,7 +285,7 @@ impl Offers {
     }
 
     /// Makes the offers from files pending again, because the catalog may have lost them.
-    pub(super) fn mark_files_pending(&mut self) {
+    fn mark_files_pending(&mut self) {
         let services = self.services.values_mut().map(|offer| &mut offer.source);
         let sources = services.chain(self.checks.values_mut().map(|offer| &mut offer.source));
         sources.filter(|source| source.origin == Origin::File).for_each(Source::make_pending);

@@ -155,7 +155,7 @@ impl Proxy {
                 let write = ProgramWrite { write, token, request, form: WriteForm::Http };
                 let mut response =
                     uncancelled(async move { write_response(self.host.write(write).await) }).await;
-                // No server has seen a deferred change, and an older one names no fields.
+                // No server has seen a deferred or repeated change.
                 if response.status().is_success() {
                     offer::name_ignored_fields(response.headers_mut(), &ignored);
                 }

@@ -25,7 +25,6 @@ use super::{
     catalog::Catalog,
     host::{ANSWER_TIME, Host, RETRY_DELAY, Waiting},
     servers::{Answer, Lane, NoAnswer, ServerRequest, Verdict},
-    tokens::TokenKind,
 };
 
 /// Reports that are sent at the same time.
@@ -402,14 +401,7 @@ pub(super) async fn send(host: &Host, row: &Check, result: &CheckResult) -> Resu
         };
         return host.call(ServerRequest { lane, ..ServerRequest::put_json(path::REPORT, &report) }).await;
     }
-    let report = Put::report(id, result.status, &result.output);
-    let answer = host.call(ServerRequest { lane, ..report.clone().into() }).await?;
-    if answer.status != http::StatusCode::FORBIDDEN {
-        return Ok(answer);
-    }
-    // Below feature level 8, the right to the node isn't enough for a TTL check of a service.
-    let own = host.store.get().offers.checks.get(id).and_then(|check| check.source.token.clone());
-    host.call_as(own.or_else(|| host.tokens.get(TokenKind::Registrations)).as_ref(), report.into()).await
+    host.call(ServerRequest { lane, ..Put::report(id, result.status, &result.output).into() }).await
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ async fn fetch_if_listed(
         stored.rights.public_discovery = state.public_discovery;
         stored.rights.datacenter = Some(state.datacenter.clone());
     });
-    let catalog = if state.digest.is_none() || changes.is_empty() {
+    let catalog = if changes.is_empty() {
         Catalog::of_state(state)
     } else if let Some(catalog) = known.with_changes(state) {
         catalog

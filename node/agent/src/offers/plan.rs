@@ -226,11 +226,9 @@ impl Offers {
         };
         let checks: Vec<_> =
             self.checks_of(&service.id).filter(may_share_request).map(|it| &*it.content).collect();
-        // A server of release 0.4.0 ignores a maintenance in a registration.
-        let sent = checks.iter().filter(|check| !check.is_maintenance());
         Some(Step {
             row: Row::Service(service.id.clone()),
-            with: sent.map(|check| Row::Check(check.definition.id.clone())).collect(),
+            with: checks.iter().map(|check| Row::Check(check.definition.id.clone())).collect(),
             reason,
             request: StepRequest::Put(content.registration(checks)),
             source: Some(offer.source.clone()),

@@ -70,8 +70,8 @@ impl Answer {
         }
     }
 
-    /// The only place that reads a server's sentences. Servers before release 0.7.0 send no codes, and failures that
-    /// only Consul's API has have none. Consul's clients depend on the same texts, so they don't change.
+    /// The only place that reads a server's sentences. Failures that only Consul's API has come without a code.
+    /// Consul's clients depend on the same texts, so they don't change.
     fn verdict_by_text(&self) -> Option<Verdict> {
         let texts = [
             (StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader", Verdict::NoLeader),

@@ -45,7 +45,7 @@ impl Dialer {
         within(time, address, pin!(self.connect(address))).await
     }
 
-    /// Makes a connection a multiplexed one. `None` if the server declines: it is of release 0.4.0, or a proxy.
+    /// Makes a connection a multiplexed one. `None` if the other end declines, as a proxy does.
     pub(super) async fn negotiate(
         &self,
         address: &ServerAddress,

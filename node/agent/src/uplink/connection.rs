@@ -54,7 +54,7 @@ pub(crate) enum DialOutcome {
     /// The server's machine has accepted the connection. The handshake follows.
     Accepted,
     Opened,
-    /// The other end speaks only HTTP/1.1: it is a proxy, or of release 0.4.0.
+    /// The other end speaks only HTTP/1.1: it is a proxy.
     Declined,
     /// The dial has failed, or its connection has ended.
     Closed,

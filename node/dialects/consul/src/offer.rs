@@ -141,7 +141,7 @@ impl ServiceOffer {
         let sidecar = sidecar.map(|sidecar| sidecar.service).transpose()?.map(|sidecar| sidecar.service);
         validate(Some((&service, &details)), checks.clone())?;
         body.take_checks();
-        // A file may repeat `check`, but older servers read only one.
+        // A file may repeat `check`, but a request has only one.
         if let Some(sidecar) = &mut body.connect.sidecar_service {
             sidecar.checks = sidecar.take_checks();
         }
