@@ -11,8 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use spine_core::{
-    Command, Entry, GovernanceChange, GovernanceUpdate, Guard, Put, RULES_KNOWN, Repeat, Request, State,
-    Time, WallTime,
+    Command, Entry, GovernanceChange, GovernanceUpdate, Guard, Put, Repeat, Request, State, Time, WallTime,
     access::{AccessSettings, Mode},
 };
 
@@ -21,7 +20,7 @@ const ENTRY_REQUESTS: usize = 64;
 const ROUNDS: u32 = 4;
 
 fn main() {
-    let mut state = State::new();
+    let mut state = State::new().with_newest_rules();
     let keys: Vec<_> = (0..KEYS).map(key).collect();
     println!("new keys: {:.2} us", measure(&mut state, &keys, false));
     for round in 1..ROUNDS {
@@ -41,12 +40,8 @@ fn govern(state: &mut State) {
     let mut settings = AccessSettings::default();
     settings.mode = Mode::Writes;
     let change = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));
-    let commands = [Command::RulesRaise(RULES_KNOWN), Command::Governance(Box::new(change))];
-    state.apply(&Entry {
-        time: Time(0),
-        wall: WallTime(0),
-        requests: commands.map(Request::internal).into(),
-    });
+    let requests = vec![Request::internal(Command::Governance(Box::new(change)))];
+    state.apply(&Entry { time: Time(0), wall: WallTime(0), requests });
 }
 
 /// Puts each key once. Returns the microseconds for each put.

@@ -12,27 +12,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use spine_core::{
     Command, Delete, Entry, Guard, KeyRange, LeaseGrant, LeaseId, Put, Repeat, Request, State, Time, Ttl,
-    WallTime, rules::RULES_KNOWN,
+    WallTime,
 };
 
 const ENTRY_REQUESTS: u64 = 64;
 const RUNS: usize = 3;
 
 fn main() {
-    for rules in [2, RULES_KNOWN] {
-        println!("rules {rules}: milliseconds, best of {RUNS} runs");
-        println!("   keys  leased    deletion  publication   after it  entries");
-        for (keys, leased) in [(10_000, false), (50_000, false), (100_000, false), (100_000, true)] {
-            let runs: Vec<_> = (0..RUNS).map(|_| measure(rules, keys, leased)).collect();
-            let best = runs.iter().min_by_key(|run| run.deletion).expect("some runs");
-            println!(
-                "{keys:>7} {leased:>7} {:>11.1} {:>12.1} {:>10.1} {:>8}",
-                millis(best.deletion),
-                millis(best.publication),
-                millis(best.after),
-                best.entries
-            );
-        }
+    println!("milliseconds, best of {RUNS} runs");
+    println!("   keys  leased    deletion  publication   after it  entries");
+    for (keys, leased) in [(10_000, false), (50_000, false), (100_000, false), (100_000, true)] {
+        let runs: Vec<_> = (0..RUNS).map(|_| measure(keys, leased)).collect();
+        let best = runs.iter().min_by_key(|run| run.deletion).expect("some runs");
+        println!(
+            "{keys:>7} {leased:>7} {:>11.1} {:>12.1} {:>10.1} {:>8}",
+            millis(best.deletion),
+            millis(best.publication),
+            millis(best.after),
+            best.entries
+        );
     }
 }
 
@@ -47,8 +45,8 @@ struct Run {
     entries: usize,
 }
 
-fn measure(rules: u32, keys: u64, leased: bool) -> Run {
-    let mut state = filled(rules, keys, leased);
+fn measure(keys: u64, leased: bool) -> Run {
+    let mut state = filled(keys, leased);
     let mut published = state.clone();
 
     let begin = spent();
@@ -82,9 +80,8 @@ fn measure(rules: u32, keys: u64, leased: bool) -> Run {
 }
 
 /// Creates a state with this number of keys to delete, and as many others.
-fn filled(rules: u32, keys: u64, leased: bool) -> State {
-    let mut state = State::new();
-    state.apply(&entry([Command::RulesRaise(rules)]));
+fn filled(keys: u64, leased: bool) -> State {
+    let mut state = State::new().with_newest_rules();
     for first in (0..keys).step_by(usize::try_from(ENTRY_REQUESTS).expect("it is small")) {
         let numbers = first..keys.min(first + ENTRY_REQUESTS);
         let grants = numbers

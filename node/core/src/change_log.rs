@@ -554,7 +554,7 @@ mod tests {
     fn a_revision_has_its_last_index_or_one_that_is_compacted() {
         let (mut known, mut lost) = (0, 0);
         for mut random in 1..100_u64 {
-            let (mut state, mut last_indexes) = (State::new(), BTreeMap::new());
+            let (mut state, mut last_indexes) = (State::new().with_newest_rules(), BTreeMap::new());
             for _ in 0..40 {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let requests = vec![Request::internal(command(random))];

@@ -107,7 +107,7 @@ fn the_index_of_the_manual_lists_every_page() {
 
 #[test]
 fn every_command_and_every_rejection_has_a_golden_script() {
-    let folders = ["node/core/tests/scripts/", "node/core/tests/bounds/"];
+    let folders = ["node/core/tests/scripts/", "node/core/tests/bounds/", "node/core/tests/replay/"];
     let scripts: Vec<String> = folders.into_iter().flat_map(tree::scripts).collect();
     let commands = Source::of("node/core/src/command.rs").variants("Command");
     let grammar = Source::of("node/core/tests/script/parse.rs");
@@ -136,7 +136,8 @@ fn limits() -> Vec<Source> {
 
 #[test]
 fn every_bound_is_reached_by_a_test() {
-    let folders = ["node/core/tests/scripts/", "node/core/tests/bounds/"].map(String::from);
+    let folders =
+        ["node/core/tests/scripts/", "node/core/tests/bounds/", "node/core/tests/replay/"].map(String::from);
     let of_dialects =
         ["consul", "dns", "etcd", "native", "xds"].map(|name| format!("node/dialects/{name}/tests/scripts/"));
     let scripts: Vec<String> =

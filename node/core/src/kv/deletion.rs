@@ -256,7 +256,6 @@ mod tests {
     use crate::{
         command::{Command, Delete, Entry, Guard, Put, Repeat, Request},
         kv::{PastIndex, RangeRead},
-        rules::RULES_KNOWN,
         state::State,
         time::{Time, WallTime},
     };
@@ -308,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_deletion_past_the_limit_archives_its_rows_at_once() {
-        let mut state = State::new();
+        let mut state = State::new().with_newest_rules();
         let prefixes = 0..=limits::DELETIONS_UNARCHIVED_MAX;
         for prefix in prefixes.clone() {
             apply(&mut state, (0..MANY).map(|number| put(prefix, number)));
@@ -346,7 +345,7 @@ mod tests {
 
     #[test]
     fn archiving_later_gives_the_same_store_as_archiving_at_once() {
-        let mut state = State::new();
+        let mut state = State::new().with_newest_rules();
         apply(&mut state, (0..MANY).map(|number| put(1, number)));
         apply(&mut state, [put(2, 0)]);
         let (mut later, mut at_once) = (state.kv().clone(), state.kv().clone());
@@ -371,8 +370,7 @@ mod tests {
 
     #[test]
     fn rows_written_by_the_same_request_are_archived_at_once() {
-        let mut state = State::new();
-        apply(&mut state, [Command::RulesRaise(RULES_KNOWN)]);
+        let mut state = State::new().with_newest_rules();
         apply(&mut state, (0..MANY).map(|number| put(1, number)));
         let (mut kv, mut w, mut open_revision) =
             (state.kv().clone(), writer(&state), OpenRevision::default());

@@ -42,7 +42,7 @@ fn txn(then: Vec<TxnOp>) -> Command {
 
 #[test]
 fn a_restored_state_shares_its_records_as_the_saved_one_does() {
-    let mut state = State::new();
+    let mut state = State::new().with_newest_rules();
     apply(&mut state, txn(["c", "a", "b"].map(|key| TxnOp::Put(put(key, "1"))).into()));
     apply(&mut state, Command::Put(put("a", "2")));
     apply(&mut state, Command::Delete(delete(KeyRange::one("b".into()))));
@@ -62,7 +62,7 @@ fn a_restored_state_shares_its_records_as_the_saved_one_does() {
 fn nothing_keeps_a_compacted_row_alive() {
     // Enough keys for branches in the table and in the history.
     let keys: Vec<_> = (0..100).map(|number| format!("k{number}")).collect();
-    let mut state = State::new();
+    let mut state = State::new().with_newest_rules();
     let mut old = Vec::new();
     for value in ["1", "2", "3"] {
         old.extend(state.kv().records(&KeyRange::all()).cloned());
@@ -96,7 +96,7 @@ fn events_that_a_deletion_pushes_out_are_freed_without_further_requests() {
 
 #[test]
 fn revisions_keep_no_value_that_the_history_has_dropped() {
-    let mut state = State::new();
+    let mut state = State::new().with_newest_rules();
     let puts = ["1", "2", "3"].map(|value| TxnOp::Put(put("a", value)));
     apply(&mut state, txn(puts.into()));
     let listed = state.kv().revisions.iter().map(|(_, key)| (key.0.key(), key.0.if_row()));

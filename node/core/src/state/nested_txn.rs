@@ -195,7 +195,8 @@ mod tests {
         reads: impl Iterator<Item = RangeRead>,
         rows_max: usize,
     ) -> (Result<TxnResult, Rejection>, u64) {
-        let (mut state, mut w) = (State::new(), Writer::new(Index(1), Time(0), WallTime(0)));
+        let (mut state, mut w) =
+            (State::new().with_newest_rules(), Writer::new(Index(1), Time(0), WallTime(0)));
         for number in (0..KEYS).rev() {
             let put = Put {
                 key: key(number),

@@ -156,7 +156,7 @@ mod tests {
     }
 
     fn state() -> State {
-        let mut state = State::new();
+        let mut state = State::new().with_newest_rules();
         apply(&mut state, 0, put("a", "first"));
         apply(&mut state, 10, put("a", "second"));
         apply(&mut state, 20, put("b", "only"));

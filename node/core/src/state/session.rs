@@ -170,7 +170,6 @@ mod tests {
         access::{AccessSettings, Mode},
         command::{Command, Guard, LeaseGrant, Put, Repeat},
         id::{Index, LeaseId},
-        rules::RULES_KNOWN,
         time::WallTime,
         work::visits,
     };
@@ -178,7 +177,7 @@ mod tests {
     /// Rows that a client's request visits because it is numbered in a session of `opener`. Its needs name
     /// `keys` keys, for which it isn't authorized.
     fn visits_of_numbering(opener: Dialect, keys: usize) -> u64 {
-        let (mut state, lease) = (State::new(), LeaseId(1));
+        let (mut state, lease) = (State::new().with_newest_rules(), LeaseId(1));
         let put = |number: usize| {
             Command::Put(Put {
                 key: number.to_string().into(),
@@ -190,7 +189,7 @@ mod tests {
             })
         };
         let (id, ttl) = (lease, Ttl::seconds(60));
-        let commands = [Command::RulesRaise(RULES_KNOWN), Command::LeaseGrant(LeaseGrant { id, ttl })];
+        let commands = [Command::LeaseGrant(LeaseGrant { id, ttl })];
         for command in commands.into_iter().chain((0..keys).map(put)) {
             let (applied, _) = state.apply_request(&Request::internal(command), WallTime(0));
             applied.result.unwrap();

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use proptest::{prelude::*, sample::select};
 use spine_core::{
-    Command, Entry, GovernanceChange, GovernanceUpdate, Guard, Index, Put, RULES_KNOWN, Repeat, Request,
-    State, Time, Ttl, WallTime,
+    Command, Entry, GovernanceChange, GovernanceUpdate, Guard, Index, Put, Repeat, Request, State, Time, Ttl,
+    WallTime,
     access::{AccessSettings, Mode},
     audit::{AuditRetention, BrokenLink, ChainVerifier, LinkedRecord, ReadableRecord},
     limits,
@@ -52,13 +52,12 @@ struct Play {
 impl Play {
     fn begin() -> Self {
         let mut play = Self {
-            state: State::new(),
+            state: State::new().with_newest_rules(),
             now: Time(0),
             written: 0,
             retention: AuditRetention::default(),
             kept: VecDeque::new(),
         };
-        play.apply(vec![Command::RulesRaise(RULES_KNOWN)]);
         let settings = with(|settings: &mut AccessSettings| settings.mode = Mode::Writes);
         let change = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));
         play.apply(vec![Command::Governance(Box::new(change))]);

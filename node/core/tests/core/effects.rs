@@ -137,7 +137,7 @@ impl Play {
         lines
     }
 
-    /// Play from this state on. At a feature level without tokens, all clients are anonymous.
+    /// Play from this state on. Clients whose token it lacks are anonymous.
     fn of(state: State) -> Self {
         let governance = state.governance();
         let principal = |token| {

@@ -24,28 +24,29 @@ use proptest::{
 use spine_core::{
     CatalogKey, CatalogOp, CatalogRow, CatalogTxn, CheckDefinition, CheckId, CheckKind, Command, Compare,
     Delete, Deregister, Entry, ExistingChecks, Guard, InstanceId, InstanceKey, KeyRange, LeaseGrant, LeaseId,
-    LeaseOpen, LeaseTerms, Locking, NodeDefinition, NodeName, Operand, Pace, Put, RULES_KNOWN, ReadKeys,
-    Register, Relation, Renewal, RenewalRequest, Repeat, Request, RequestId, Scope, Service, ServiceName,
-    SessionId, State, Status, Target, TcpProbe, Thresholds, Time, Ttl, Txn, TxnOp, WallTime, Weights,
+    LeaseOpen, LeaseTerms, Locking, NodeDefinition, NodeName, Operand, Pace, Put, ReadKeys, Register,
+    Relation, Renewal, RenewalRequest, Repeat, Request, RequestId, Scope, Service, ServiceName, SessionId,
+    State, Status, Target, TcpProbe, Thresholds, Time, Ttl, Txn, TxnOp, WallTime, Weights,
     access::Authorization,
     codec, limits,
     snapshot::{self, Header, Proof, Restore, RestoreError},
 };
+
+use crate::script::in_format_1;
 
 /// Tests the decoder of entries. A decoded entry is encoded again, and must not be longer than before.
 fn entry(bytes: &[u8]) {
     let Ok(entry) = codec::decode_entry(bytes) else {
         return;
     };
-    // Each format belongs to other feature levels.
-    let level = if bytes[0] == 1 { 1 } else { RULES_KNOWN };
-    let written = codec::encode_entry(&entry);
+    let written = if bytes[0] == 1 { in_format_1(&entry) } else { codec::encode_entry(&entry) };
     assert!(written.len() <= bytes.len());
     assert_eq!(codec::decode_entry(&written).as_ref(), Ok(&entry));
-    // Applying any decodable entry must not stop the node.
-    let mut state = State::new();
-    state.apply(&entry);
-    state.apply(&entry);
+    // Applying any decodable entry must not stop the node, whether it is replayed or new.
+    for mut state in [State::new(), State::new().with_newest_rules()] {
+        state.apply(&entry);
+        state.apply(&entry);
+    }
 }
 
 /// Tests the decoder of snapshot headers.
@@ -88,7 +89,7 @@ fn metadata(bytes: &[u8]) {
     node.expect("the registration has a node").meta = meta.clone();
     service.expect("the registration has a service").meta = meta.clone();
     let is_valid = command.check_sent().is_ok();
-    let mut state = State::new();
+    let mut state = State::new().with_newest_rules();
     let applied = state.apply(&entry_of(vec![Command::OpenSession, command])).applied;
     assert_eq!(applied[1].result.is_ok(), is_valid, "{applied:?}");
     let stored = state.catalog().nodes().map(|node| &node.definition.meta);
@@ -145,13 +146,13 @@ fn mutated(corpus: &[Vec<u8>], rng: &mut TestRng) -> Vec<u8> {
 #[test]
 fn entries() {
     let mut corpus = Vec::new();
-    for (command, level) in
-        commands().into_iter().flat_map(|command| [(command.clone(), 1), (command, RULES_KNOWN)])
-    {
-        let bytes = codec::encode_entry(&entry_of(vec![command]));
-        let entry = codec::decode_entry(&bytes).expect("honest bytes");
-        assert_eq!(codec::encode_entry(&entry), bytes, "honest bytes come back as they were");
-        corpus.push(bytes);
+    for command in commands() {
+        for encode in [in_format_1, codec::encode_entry] {
+            let bytes = encode(&entry_of(vec![command.clone()]));
+            let entry = codec::decode_entry(&bytes).expect("honest bytes");
+            assert_eq!(encode(&entry), bytes, "honest bytes come back as they were");
+            corpus.push(bytes);
+        }
     }
     fuzz("entry", &corpus, entry);
 }
@@ -264,7 +265,7 @@ fn entry_of(commands: Vec<Command>) -> Entry {
 
 /// Creates a state with rows in every table.
 fn full_state() -> State {
-    let mut state = State::new();
+    let mut state = State::new().with_newest_rules();
     for command in commands() {
         state.apply(&Entry { requests: vec![Request::internal(command)], ..entry_of(Vec::new()) });
     }
@@ -286,11 +287,7 @@ fn state_while_archiving() -> State {
         }))
     };
     let delete = Command::Delete(Delete { range: KeyRange::all(), guard: Guard::Always });
-    let mut state = State::new();
-    state.apply(&Entry {
-        requests: vec![Request::internal(Command::RulesRaise(RULES_KNOWN))],
-        ..entry_of(Vec::new())
-    });
+    let mut state = State::new().with_newest_rules();
     state.apply(&Entry { requests: (0..keys).map(put).collect(), ..entry_of(Vec::new()) });
     state.apply(&Entry { requests: vec![Request::internal(delete)], ..entry_of(Vec::new()) });
     state

@@ -57,7 +57,7 @@ impl Model {
     fn of(state: &State, node: &NodeName) -> Self {
         let host = HostRows(node.clone()).ask(state).value.expect("the host is registered");
         let checks = host.checks.iter().map(|check| &check.definition);
-        let tombstones = host.tombstones.iter().flatten().map(|id| match id {
+        let tombstones = host.tombstones.iter().map(|id| match id {
             HostRowId::Instance(id) => id.to_string(),
             HostRowId::Check(id) => id.to_string(),
         });

@@ -1,7 +1,9 @@
 //! Each way to hold a lock, with each way and moment to lose it: a hold never serves the former holder, wakes
 //! its watchers, and goes on serving the others.
 
-use spine_core::{Entry, Index, Query, ServiceHealth, ServiceName, State, Status, Time, WallTime, limits};
+use spine_core::{
+    Entry, Index, Query, RULES_KNOWN, ServiceHealth, ServiceName, State, Status, Time, WallTime, limits,
+};
 
 use crate::script::requests_of;
 
@@ -38,8 +40,8 @@ impl Cluster {
     /// instances are on their nodes. Without, they are on a server's, and have checks of their own.
     fn new(level: u32, has_agents: bool) -> Self {
         let mut cluster = Self { state: State::new(), now: 0 };
-        cluster.run("member_up s1 host=10.0.9.1 rules=9");
         cluster.run(&format!("rules_raise {level}"));
+        cluster.run("member_up s1 host=10.0.9.1");
         for (host, ttl) in [(1, MISSED - CUT), (2, MISSED - CUT), (3, 9_999)] {
             let check = |id: &str| format!("'{id}:ttl:{ttl}s,status=passing'");
             if has_agents {
@@ -116,7 +118,7 @@ impl Cluster {
 fn a_hold_serves_no_host_that_has_lost_a_lock() {
     let noticed = CUT - limits::LOST_LOCK_NOTICED_WITHIN.0 / 1_000;
     for has_agents in [true, false] {
-        let cluster = Cluster::new(9, has_agents);
+        let cluster = Cluster::new(RULES_KNOWN, has_agents);
         for lock in LOCKS.into_iter().filter(|lock| has_agents || !lock[0].contains("h1")) {
             for loss in LOSSES {
                 for at in [noticed - 10, noticed, CUT + 20, MISSED, MISSED + 30] {
@@ -160,8 +162,8 @@ fn a_release_by_the_holder_and_a_lease_without_a_lock_cost_no_protection() {
         (["lease_open 1 ttl=TTL node=h1", "put leader"], "pulse"),
         (plain_key, "pulse"),
     ] {
-        assert_eq!(Cluster::new(9, true).lose(lock, end, CUT), "123", "{lock:?}, {end}");
+        assert_eq!(Cluster::new(RULES_KNOWN, true).lose(lock, end, CUT), "123", "{lock:?}, {end}");
     }
     let by_another = "txn 'unlock leader 1' sender='10.9.9.9:9'";
-    assert_eq!(Cluster::new(9, true).lose(LOCKS[0], by_another, CUT), "23");
+    assert_eq!(Cluster::new(RULES_KNOWN, true).lose(LOCKS[0], by_another, CUT), "23");
 }

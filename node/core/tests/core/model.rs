@@ -13,7 +13,7 @@ use naive::{Model, RowKey};
 use proptest::prelude::*;
 use spine_core::{
     Applied, Assignment, CatalogDone, CatalogOp, CatalogUnmet, CheckKey, CheckKind, CheckUpdate, Command,
-    Entry, Guard, Index, InstanceKey, Key, KeyRange, MemberStatus, Outcome, RULES_KNOWN, Register, Renewal,
+    Entry, Guard, Index, InstanceKey, Key, KeyRange, MemberStatus, Outcome, Register, Renewal,
     RenewalRequest, Request, RequestId, Revision, SessionId, State, Time, TxnOp, UpdateSource, WallTime,
     access::Authorization,
     codec,
@@ -26,8 +26,8 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_core_behaves_like_its_model(level in 1..=RULES_KNOWN, steps in steps::steps(), range in steps::range()) {
-        run(level, &steps, &range);
+    fn the_core_behaves_like_its_model(steps in steps::steps(), range in steps::range()) {
+        run(&steps, &range);
     }
 }
 
@@ -38,7 +38,7 @@ proptest! {
     /// archive the rows.
     #[test]
     fn deletions_of_many_keys_behave_like_the_model(steps in steps::steps_with_many_keys(), range in steps::range()) {
-        run(RULES_KNOWN, &steps, &range);
+        run(&steps, &range);
     }
 }
 
@@ -73,20 +73,19 @@ proptest! {
             Step::Entry(advance, vec![PlannedRequest { session: None, command: PlannedCommand::Do(command) }])
         };
         let steps: Vec<_> = [(0, TIMER_COMMANDS[0])].into_iter().chain(lines).map(step).collect();
-        run(RULES_KNOWN, &steps, &KeyRange::all());
+        run(&steps, &KeyRange::all());
     }
 }
 
-fn run(level: u32, steps: &[Step], range: &KeyRange) {
-    let mut state = State::new();
+fn run(steps: &[Step], range: &KeyRange) {
+    let mut state = State::new().with_newest_rules();
     let mut model = Model::default();
     let mut log = Vec::new();
     let mut answers = answers::all(&state);
     let mut issued = BTreeMap::new();
     // The first request of a cluster is the leader's own, before any query. So no answer has an index below 1.
-    let first = [Command::Pulse, Command::RulesRaise(level)]
-        .map(|command| PlannedRequest { session: None, command: PlannedCommand::Do(command) });
-    let first = Step::Entry(0, first.into());
+    let first = PlannedRequest { session: None, command: PlannedCommand::Do(Command::Pulse) };
+    let first = Step::Entry(0, vec![first]);
     for step in std::iter::once(&first).chain(steps) {
         match step {
             Step::Snapshot => state = restored(&state),
@@ -97,7 +96,7 @@ fn run(level: u32, steps: &[Step], range: &KeyRange) {
                 if let [request] = &entry.requests[..] {
                     check_renewal_has_the_same_effect(&state, time, request);
                 }
-                let (since, level) = (state.index(), state.rules());
+                let since = state.index();
                 let batch = state.apply(&entry);
                 for (request, applied) in entry.requests.iter().zip(&batch.applied) {
                     let told = model.apply(time, request);
@@ -316,8 +315,7 @@ fn compare(state: &State, model: &Model) {
 }
 
 /// Checks that an assignment stays the same as long as the same server probes the same definition, and that
-/// it is never used again later. At feature level 1 a joining server may get an assignment that an earlier
-/// server of its name had.
+/// it is never used again later.
 fn check_assignments(state: &State, model: &Model, issued: &mut BTreeMap<(RowKey, Assignment), u64>) {
     for check in state.health().checks() {
         let place = (check.node.to_string(), check.definition.id.to_string());
@@ -326,9 +324,6 @@ fn check_assignments(state: &State, model: &Model, issued: &mut BTreeMap<(RowKey
         assert_eq!(assignment.as_ref().map(|now| &now.member), term.map(|term| &term.0));
         if let (Some(assignment), Some((.., number))) = (assignment, term) {
             let first = issued.entry((place, assignment)).or_insert(*number);
-            if model.level() < 2 {
-                *first = *number;
-            }
             assert_eq!(first, number, "an assignment of an earlier term");
         }
     }
@@ -402,7 +397,7 @@ fn bytes(state: &State) -> Vec<u8> {
 }
 
 fn replayed(log: &[Vec<u8>]) -> State {
-    let mut state = State::new();
+    let mut state = State::new().with_newest_rules();
     for bytes in log {
         let entry = codec::decode_entry(bytes).expect("an entry comes back");
         assert_eq!(codec::encode_entry(&entry), *bytes);

@@ -19,7 +19,7 @@ use std::{
 };
 
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
-use spine_core::{Command, Entry, RULES_KNOWN, Request, State, Time, WallTime, codec};
+use spine_core::{Command, Entry, RULES_KNOWN, RULES_MIN, Request, State, Time, WallTime, codec};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
@@ -98,17 +98,15 @@ fn record(levels: Range<u32>) {
         for seed in 0..SEEDS {
             // Every third log begins at a lower level, so that the raise finds rows to migrate.
             let first = if seed % 3 == 0 { level.saturating_sub(u32::from(seed / 3) + 1) } else { level };
-            text += &log(level, &format!("seed/{seed}"), seeded::entries(seed, first.max(1), level));
+            text += &log(level, &format!("seed/{seed}"), seeded::entries(seed, first.max(RULES_MIN), level));
         }
     }
     let scripts = directory("scripts");
     for path in script::files(&scripts) {
-        let mut script = Script::default();
+        let mut script = Script::newest();
         let input = fs::read_to_string(&path).expect("a script is text");
         goldenscript::generate(&mut script, &input).expect("a script runs");
         let name = path.strip_prefix(&scripts).expect("it was found there").to_string_lossy();
-        let is_raise = |request: &Request| matches!(request.command, Command::RulesRaise(_));
-        script.entries.retain(|entry| !entry.requests.iter().any(is_raise));
         // The logs of one script follow each other, because they are alike and compress well.
         for level in levels.clone() {
             let requests = vec![Request::internal(Command::RulesRaise(level))];

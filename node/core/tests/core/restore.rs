@@ -23,9 +23,9 @@ fn apply(state: &mut State, requests: Vec<Request>) -> bool {
     batch.applied.iter().all(|applied| applied.result.is_ok())
 }
 
-fn state_after(level: u32, lines: &[String]) -> State {
-    let mut state = State::new();
-    for line in [&format!("rules_raise {level}")].into_iter().chain(lines) {
+fn state_after(lines: &[String]) -> State {
+    let mut state = State::new().with_newest_rules();
+    for line in lines {
         apply(&mut state, requests_of(line).expect("a command"));
     }
     state
@@ -56,10 +56,7 @@ proptest! {
 
     #[test]
     fn all_config_entries_are_restored(present in changes(), saved in changes()) {
-        assert_eq!(restore(state_after(8, &present), &state_after(8, &saved)), Ok(()));
-        // An older level restores them, too, or refuses before it changes anything.
-        let restored = restore(state_after(7, &present), &state_after(7, &saved));
-        assert!(matches!(restored, Ok(()) | Err(Rejection::RulesTooLow { .. })), "{restored:?}");
+        assert_eq!(restore(state_after(&present), &state_after(&saved)), Ok(()));
     }
 }
 
@@ -70,18 +67,16 @@ fn resolvers_that_need_too_many_passes_are_restored_without_checks() {
         |n| format!("config_entry set service-resolver s{n:03} subsets=v1 failover='*:s{:03}/v1'", n + 1);
     let last = format!("config_entry set service-resolver s{RESTORE_PASSES_MAX:03} subsets=v1");
     let lines: Vec<_> = [last].into_iter().chain((0..RESTORE_PASSES_MAX).rev().map(line)).collect();
-    assert_eq!(restore(state_after(7, &[]), &state_after(7, &lines[..RESTORE_PASSES_MAX])), Ok(()));
-    let refused = restore(state_after(7, &[]), &state_after(7, &lines));
-    assert!(matches!(refused, Err(Rejection::RulesTooLow { .. })), "{refused:?}");
-    assert_eq!(restore(state_after(8, &[]), &state_after(7, &lines)), Ok(()));
+    assert_eq!(restore(state_after(&[]), &state_after(&lines[..RESTORE_PASSES_MAX])), Ok(()));
+    assert_eq!(restore(state_after(&[]), &state_after(&lines)), Ok(()));
 }
 
 #[test]
 fn independent_config_entries_are_restored_in_one_step() {
     let defaults = (0..20).map(|n| format!("config_entry set service-defaults s{n} protocol=http"));
     let resolvers = (0..20).map(|n| format!("config_entry set service-resolver s{n} subsets=v1"));
-    let saved = state_after(7, &defaults.chain(resolvers).collect::<Vec<_>>());
-    let plan = steps(&state_after(7, &[]), &saved).expect("a plan");
+    let saved = state_after(&defaults.chain(resolvers).collect::<Vec<_>>());
+    let plan = steps(&state_after(&[]), &saved).expect("a plan");
     let sizes: Vec<_> = plan.iter().map(Vec::len).filter(|size| *size > 0).collect();
     assert_eq!(sizes, [20, 20]);
 }

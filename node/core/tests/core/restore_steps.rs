@@ -1,11 +1,11 @@
 //! A restore in steps: it fits or is refused at once, and needs no more memory than the larger of two states.
 
 use spine_core::{
-    Command, Entry, Feature, Guard, InstanceId, KeyRange, NodeName, Put, RULES_KNOWN, Rejection, Repeat,
-    Request, State, Time, WallTime,
+    Command, Entry, Guard, InstanceId, KeyRange, NodeName, Put, Rejection, Repeat, Request, State, Time,
+    WallTime,
     access::{Access, Need, Resource, needs},
     codec, limits,
-    state::restore_plan::{PlanError, Planner, Survey, is_for_lack_of_room},
+    state::restore_plan::{PlanError, Planner, Survey},
 };
 
 use crate::script::{requests_of, restore::steps};
@@ -22,9 +22,9 @@ fn try_apply(state: &mut State, command: Command) -> Result<usize, Rejection> {
     batch.applied.remove(0).result.map(|_| batch.events.len())
 }
 
-fn state_with(level: u32, commands: impl IntoIterator<Item = Command>) -> State {
-    let mut state = State::new();
-    for command in [Command::RulesRaise(level)].into_iter().chain(commands) {
+fn state_with(commands: impl IntoIterator<Item = Command>) -> State {
+    let mut state = State::new().with_newest_rules();
+    for command in commands {
         try_apply(&mut state, command).expect("it is accepted");
     }
     state
@@ -63,7 +63,7 @@ fn restore(state: &mut State, saved: &State, capacity: Option<u64>) -> Result<u6
     while let Some(step) = planner.next_step(state, &mut rows).expect("valid rows") {
         assert!(step.iter().map(codec::encoded_len).sum::<u64>() < 4 * MIB);
         for command in step.into_iter().rev() {
-            assert!(!state.has(Feature::RestoreSteps) || !command.grows(state.rules()), "{command:?}");
+            assert!(!command.grows(), "{command:?}");
             let events = try_apply(state, command).expect("a restore that has begun isn't refused");
             assert!(events < 1_500, "{events}");
             peak = peak.max(state.memory().live);
@@ -91,7 +91,7 @@ fn no_state_on_the_way_is_larger_than_the_first_and_the_last() {
         instances("z", 1_200, 1).chain(keys("a", 30, 150_000)).collect(),
     ]
     .into_iter()
-    .map(|commands| state_with(RULES_KNOWN, commands))
+    .map(state_with)
     .collect();
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (2, 3), (3, 2), (3, 4), (4, 3)] {
         let mut state = states[from].clone();
@@ -103,43 +103,39 @@ fn no_state_on_the_way_is_larger_than_the_first_and_the_last() {
 
 #[test]
 fn a_full_cluster_takes_its_own_snapshot_and_no_larger_one() {
-    let saved = state_with(RULES_KNOWN, keys("a", 60, 400_000));
+    let saved = state_with(keys("a", 60, 400_000));
     let capacity = saved.memory().live - limits::RESTORE_EXCESS_BYTES_MAX / 2;
-    let small = || state_with(RULES_KNOWN, keys("b", 1, 1));
-    for mut state in [small(), state_with(RULES_KNOWN, keys("b", 60, 400_000))] {
+    let small = || state_with(keys("b", 1, 1));
+    for mut state in [small(), state_with(keys("b", 60, 400_000))] {
         assert!(restore(&mut state, &saved, Some(capacity)).is_ok());
     }
     let capacity = saved.memory().live - limits::RESTORE_EXCESS_BYTES_MAX - MIB;
-    assert!(is_for_lack_of_room(&restore(&mut small(), &saved, Some(capacity)).unwrap_err()));
+    let refused = restore(&mut small(), &saved, Some(capacity));
+    assert!(matches!(refused, Err(Rejection::MemoryFull { .. })), "{refused:?}");
     // A state that is too large already doesn't get worse.
-    assert!(restore(&mut state_with(RULES_KNOWN, keys("b", 61, 400_000)), &saved, Some(MIB)).is_ok());
+    assert!(restore(&mut state_with(keys("b", 61, 400_000)), &saved, Some(MIB)).is_ok());
 }
 
 #[test]
-fn a_used_up_quota_stops_no_step_and_an_older_level_refuses_at_once() {
-    for level in [Feature::RestoreSteps.level() - 1, RULES_KNOWN] {
-        let full = |prefix| {
-            let mut state = state_with(level, [Command::QuotaSet(limits::STATE_QUOTA_MIN)]);
-            assert!(keys(prefix, 99, 500_000).any(|put| try_apply(&mut state, put).is_err()));
-            state
-        };
-        let restored = restore(&mut full("a"), &full("b"), None);
-        assert_eq!(restored.is_ok(), level == RULES_KNOWN, "{restored:?}");
-    }
-    let (mut present, saved) = (state_with(8, keys("a", 3, 400_000)), state_with(8, keys("b", 1, 1)));
-    assert!(is_for_lack_of_room(&restore(&mut present, &saved, Some(MIB)).unwrap_err()));
+fn a_used_up_quota_stops_no_step() {
+    let full = |prefix| {
+        let mut state = state_with([Command::QuotaSet(limits::STATE_QUOTA_MIN)]);
+        assert!(keys(prefix, 99, 500_000).any(|put| try_apply(&mut state, put).is_err()));
+        state
+    };
+    restore(&mut full("a"), &full("b"), None).unwrap();
 }
 
 #[test]
 fn an_instance_with_more_checks_than_one_registration_is_restored() {
     let check = |n| command(&format!("register n node-address=h service=web 'c{n}@web:ttl:60s'"));
-    let saved = state_with(RULES_KNOWN, (0..=limits::CHECKS_PER_REGISTRATION_MAX).map(check));
-    restore(&mut state_with(RULES_KNOWN, []), &saved, None).unwrap();
+    let saved = state_with((0..=limits::CHECKS_PER_REGISTRATION_MAX).map(check));
+    restore(&mut state_with([]), &saved, None).unwrap();
 }
 
 #[test]
 fn what_clients_register_meanwhile_stays() {
-    let (mut state, saved) = (state_with(RULES_KNOWN, instances("old", 1, 1)), State::new());
+    let (mut state, saved) = (state_with(instances("old", 1, 1)), State::new());
     let mut rows = Survey::new(&state, None).of_state(&saved).unwrap();
     let mut planner = Planner::begin(&state, &mut rows, None).unwrap();
     let mut step = Some(instances("new", 1, 1).collect::<Vec<_>>());
@@ -155,8 +151,8 @@ fn what_clients_register_meanwhile_stays() {
 
 #[test]
 fn no_keys_are_restored_between_the_removal_of_instances_and_their_registration() {
-    let state = state_with(RULES_KNOWN, instances("old", 1, 1).chain(keys("a", 20, 150_000)));
-    let saved = state_with(RULES_KNOWN, instances("new", 1, 1).chain(keys("z", 20, 150_000)));
+    let state = state_with(instances("old", 1, 1).chain(keys("a", 20, 150_000)));
+    let saved = state_with(instances("new", 1, 1).chain(keys("z", 20, 150_000)));
     let commands = steps(&state, &saved).unwrap().concat();
     let mut are_keys: Vec<_> = commands.iter().map(|command| command.name() == "keys_restore").collect();
     are_keys.dedup();
@@ -169,7 +165,7 @@ fn instances_are_removed_from_a_node_whose_agent_returns_during_the_restore() {
                  host-lease=yes existing=overwrite agent=new";
     // The agent returns after each of the first steps. After later ones its node is gone already.
     for returns_after in 0..12 {
-        let mut state = state_with(RULES_KNOWN, [command("register h node-address=10.0.0.8 service=web")]);
+        let mut state = state_with([command("register h node-address=10.0.0.8 service=web")]);
         let mut rows = Survey::new(&state, None).of_state(&State::new()).unwrap();
         let mut planner = Planner::begin(&state, &mut rows, None).unwrap();
         for number in 0.. {
@@ -184,7 +180,7 @@ fn instances_are_removed_from_a_node_whose_agent_returns_during_the_restore() {
 
 #[test]
 fn a_step_needs_the_right_to_governance_beside_those_of_its_command() {
-    let (state, plain) = (state_with(RULES_KNOWN, []), command("register n node-address=h service=web"));
+    let (state, plain) = (state_with([]), command("register n node-address=h service=web"));
     let governance = Need::unnamed(Access::Write, Resource::Governance);
     let expected = [vec![governance], needs(&plain, &state)].concat();
     assert_eq!(needs(&plain.into_restore_step(), &state), expected);

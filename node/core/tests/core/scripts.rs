@@ -1,30 +1,38 @@
 //! Golden scripts: commands and queries, each followed by its outcome and events, or its answer.
 //!
-//! Each script starts with an empty state. `UPDATE_GOLDENFILES=1` rewrites the output; review it afterwards.
-//! Scripts in `tests/bounds` reach limits that are too large for a test. `src/bounds.rs` runs them with lower
-//! limits.
+//! Each script starts with an empty state at the newest feature level. `UPDATE_GOLDENFILES=1` rewrites the output;
+//! review it afterwards. Scripts in `tests/bounds` reach limits that are too large for a test. `src/bounds.rs` runs
+//! them with lower limits.
+//!
+//! Scripts in `tests/replay` start at level 1, as a log does, and raise the level themselves. They show the results of
+//! old entries and the migrations, so their output must not change.
 
 use std::path::Path;
 
-use crate::script;
+use crate::script::{self, Script};
 
 const CRATE: &str = env!("CARGO_MANIFEST_DIR");
 
 #[test]
 fn scripts_have_the_expected_output() {
-    script::run_all(&Path::new(CRATE).join("tests/scripts"));
+    script::run_all(&Path::new(CRATE).join("tests/scripts"), Script::newest);
+}
+
+#[test]
+fn scripts_of_old_levels_keep_their_output() {
+    script::run_all(&Path::new(CRATE).join("tests/replay/scripts"), Script::default);
 }
 
 #[test]
 fn a_script_with_another_output_fails() {
-    let output = goldenscript::generate(&mut script::Script::default(), "put a value=1\n---\nwrong\n")
-        .expect("it runs");
+    let output =
+        goldenscript::generate(&mut Script::newest(), "put a value=1\n---\nwrong\n").expect("it runs");
     assert!(!output.contains("wrong") && output.contains("1: ok put revision=2"), "{output}");
 }
 
 #[test]
 fn every_command_and_every_rejection_is_in_a_script() {
-    let scripts: String = ["tests/scripts", "tests/bounds"]
+    let scripts: String = ["tests/scripts", "tests/bounds", "tests/replay"]
         .iter()
         .flat_map(|directory| script::files(&Path::new(CRATE).join(directory)))
         .map(|path| std::fs::read_to_string(path).expect("a script is text"))
@@ -36,7 +44,7 @@ fn every_command_and_every_rejection_is_in_a_script() {
         include_str!("../../src/link/rejection.rs"),
     ];
     let codes = tables.map(first_column).concat();
-    assert_eq!((commands.len(), codes.len()), (45, 45), "the sources were read");
+    assert_eq!((commands.len(), codes.len()), (44, 45), "the sources were read");
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };

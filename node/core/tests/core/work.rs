@@ -10,8 +10,8 @@ mod commands;
 mod fixture;
 
 use spine_core::{
-    Command, ConfigKind, Delete, GovernanceChange, Guard, KeyRange, Outcome, Query, ReadKeys, ReadTxn,
-    Rejection, ResolvePreparedQuery, Revision, State, Status, Txn, TxnOp,
+    Command, ConfigKind, Delete, GovernanceChange, Guard, KeyRange, Outcome, Query, RULES_KNOWN, ReadKeys,
+    ReadTxn, Rejection, ResolvePreparedQuery, Revision, State, Status, Txn, TxnOp,
     access::{Access, Need, Resource, needs},
     etcd::{KeyDelete, KeyOp, NestedTxn},
     limits,
@@ -29,9 +29,23 @@ use crate::script::restore;
 /// Last feature level without a bound on the work.
 const OLD_LEVEL: u32 = 7;
 
-fn state_with(level: u32, commands: impl IntoIterator<Item = Command>) -> State {
+fn state_with(commands: impl IntoIterator<Item = Command>) -> State {
+    let mut state = State::new().with_newest_rules();
+    run(&mut state, commands);
+    state
+}
+
+/// State after a log of [`OLD_LEVEL`], whose commands may be beyond today's bounds.
+fn replayed(commands: impl IntoIterator<Item = Command>) -> State {
     let mut state = State::new();
-    run(&mut state, [Command::RulesRaise(level)].into_iter().chain(commands));
+    run(&mut state, [Command::RulesRaise(OLD_LEVEL)].into_iter().chain(commands));
+    state
+}
+
+/// The same state after an upgrade.
+fn upgraded(commands: impl IntoIterator<Item = Command>) -> State {
+    let mut state = replayed(commands);
+    run(&mut state, [Command::RulesRaise(RULES_KNOWN)]);
     state
 }
 
@@ -47,11 +61,11 @@ fn result(state: &State, command: &Command) -> Result<Outcome, Rejection> {
 /// Checks that the leader refuses a command at every feature level, and that an old log with it keeps its
 /// result.
 fn check_refusal(before: impl IntoIterator<Item = Command>, command: &Command, limit: &impl ToString) {
-    let mut state = state_with(OLD_LEVEL, before);
+    let mut state = replayed(before);
     let refusal = state.check_work(command).unwrap_err();
     assert!(refusal.to_string().contains(&format!(" {} ", limit.to_string())), "{refusal}");
     result(&state, command).unwrap();
-    run(&mut state, [Command::RulesRaise(OLD_LEVEL + 1)]);
+    run(&mut state, [Command::RulesRaise(RULES_KNOWN)]);
     assert_eq!(result(&state, command), Err(refusal));
 }
 
@@ -103,7 +117,7 @@ fn plain_reads_at_an_old_revision_are_bounded() {
     check_refusal(keys(2_000), &Command::CatalogTxn(of_catalog), &limits::COMMAND_WORK_MAX);
 
     // Without writes the limit is wider. Each compared byte counts, too.
-    let state = state_with(OLD_LEVEL, keys(3_000));
+    let state = state_with(keys(3_000));
     ReadTxn(txn).ask(&state).value.unwrap();
     let compare = spine_core::Compare {
         range: KeyRange::all(),
@@ -118,7 +132,7 @@ fn plain_reads_at_an_old_revision_are_bounded() {
 #[test]
 fn usual_transactions_cost_the_same_in_any_state() {
     let steps = |count| {
-        let state = state_with(OLD_LEVEL, keys(count));
+        let state = state_with(keys(count));
         let newest = Revision(state.revision().0 - 1);
         let txn = NestedTxn {
             then: vec![key_put(key(1), Some(100)), KeyOp::Read(count_at(KeyRange::all(), newest))],
@@ -133,7 +147,7 @@ fn usual_transactions_cost_the_same_in_any_state() {
 #[test]
 fn a_transaction_has_about_2000_puts_at_most() {
     let puts = |count| Command::NestedTxn(nested((0..count).map(|n| key_put(key(n), Some(100)))));
-    state_with(OLD_LEVEL, []).check_work(&puts(1_990)).unwrap();
+    state_with([]).check_work(&puts(1_990)).unwrap();
     check_refusal([], &puts(2_001), &limits::COMMAND_WORK_MAX);
 }
 
@@ -147,8 +161,8 @@ fn full_transactions_and_steps_of_a_restore_are_accepted() {
         KeyOp::Txn(NestedTxn { then: puts(), otherwise: puts(), ..NestedTxn::default() })
     };
     let outer = NestedTxn { then: (0..ops - 7).map(inner).collect(), ..NestedTxn::default() };
-    let state = state_with(OLD_LEVEL + 1, []);
-    let restoration = restore::steps(&state, &state_with(OLD_LEVEL, keys(3_000))).unwrap().concat();
+    let state = state_with([]);
+    let restoration = restore::steps(&state, &state_with(keys(3_000))).unwrap().concat();
     let transactions = [Command::Txn(plain), Command::NestedTxn(outer)];
     for command in transactions.iter().chain(&restoration) {
         assert!(state.check_work(command).unwrap() <= Work(limits::ENTRY_WORK_MAX));
@@ -159,7 +173,7 @@ fn full_transactions_and_steps_of_a_restore_are_accepted() {
 #[test]
 fn deletions_are_never_refused() {
     let count = 7_000;
-    let state = state_with(OLD_LEVEL + 1, keys(count));
+    let state = state_with(keys(count));
     let each = (0..count).map(|number| {
         KeyOp::Delete(KeyDelete { range: KeyRange::one(key(number)), returns_previous: false })
     });
@@ -172,7 +186,7 @@ fn deletions_are_never_refused() {
 
 #[test]
 fn many_routes_to_many_targets_are_cheap() {
-    let state = state_with(OLD_LEVEL + 1, [protocol("http"), resolver("web", 4_000)]);
+    let state = state_with([protocol("http"), resolver("web", 4_000)]);
     let routes = router("web", vec![String::new(); 3_000]);
     assert!(state.check_work(&routes).unwrap() < Work(limits::COMMAND_WORK_MAX / 4));
     result(&state, &routes).unwrap();
@@ -190,8 +204,7 @@ fn the_chains_of_one_change_have_a_bound_that_spares_removals() {
     let routers = (0..16).map(|n| router(&format!("r{n}"), vec!["a".into(); 10_000]));
     let before: Vec<_> = [protocol("http"), resolver("a", 0)].into_iter().chain(routers).collect();
     check_refusal(before.clone(), &resolver("a", 1), &limits::COMMAND_WORK_MAX);
-    let mut state = state_with(OLD_LEVEL, before);
-    run(&mut state, [Command::RulesRaise(OLD_LEVEL + 1)]);
+    let state = upgraded(before);
     let removal = ConfigChange::Remove(ConfigKey::new(ConfigKind::ServiceResolver, "a"));
     for command in [config(removal), protocol("grpc"), resolver("a", 0)] {
         state.check_work(&command).unwrap();
@@ -210,7 +223,7 @@ fn few_large_chains_depend_on_one_entry() {
     // This entry doesn't refer to `a`, but makes a chain large that does.
     check_refusal(before.clone(), &resolver("d", 990), &limits::COMMAND_WORK_MAX);
 
-    let state = state_with(OLD_LEVEL, before);
+    let state = upgraded(before);
     let small = usize::try_from(limits::SMALL_CHAIN_WORK_MAX / 40).unwrap();
     for command in [wide("b", small), resolver("d", small), resolver("e", 990)] {
         state.check_work(&command).unwrap();
@@ -221,7 +234,7 @@ fn few_large_chains_depend_on_one_entry() {
 fn an_old_chain_with_too_many_targets_does_not_stop_its_neighbours() {
     let half = limits::CHAIN_TARGETS_MAX / 2;
     let old = router("a", ["b".into(), "db".into()]);
-    let state = state_with(OLD_LEVEL, [protocol("http"), resolver("a", half), resolver("b", half), old]);
+    let state = upgraded([protocol("http"), resolver("a", half), resolver("b", half), old]);
     let neighbour = router("c", (0..30).map(|n| format!("c-{n}")).chain(["db".into()]));
     state.check_work(&neighbour).unwrap();
 }
@@ -238,25 +251,17 @@ fn redirects_are_followed_once_for_all_chains() {
     };
     let routers = (0..400).map(|n| router(&format!("r{n}"), ["s0".into()]));
     let before = [protocol("http")].into_iter().chain((0..30).map(redirect));
-    let state = state_with(OLD_LEVEL, before.chain(routers));
+    let state = state_with(before.chain(routers));
     // Following 30 redirects for each router would take 120,000 steps.
     assert!(state.check_work(&resolver("s30", 0)).unwrap() < Work(100_000));
 }
 
 #[test]
 fn a_backup_beyond_the_limits_is_restored() {
-    let saved = |targets| {
-        let chain = [resolver("a", targets), resolver("b", targets), router("a", ["b".into()])];
-        state_with(OLD_LEVEL, [protocol("http")].into_iter().chain(chain))
-    };
-    let (within, beyond) = (saved(1), saved(limits::CHAIN_TARGETS_MAX / 2));
-    let mut state = state_with(OLD_LEVEL, []);
-    // At an older feature level the leader would refuse a step, so none is made.
-    assert!(restore::steps(&state, &within).is_ok());
-    let refusal = restore::steps(&state, &beyond).err();
-    assert!(matches!(refusal, Some(Rejection::RulesTooLow { .. })), "{refusal:?}");
-
-    run(&mut state, [Command::RulesRaise(OLD_LEVEL + 1)]);
+    let half = limits::CHAIN_TARGETS_MAX / 2;
+    let beyond =
+        replayed([protocol("http"), resolver("a", half), resolver("b", half), router("a", ["b".into()])]);
+    let mut state = state_with([]);
     for command in &restore::steps(&state, &beyond).unwrap().concat() {
         // The right to a service isn't enough to exceed the limits.
         let need = Need::unnamed(Access::Write, Resource::Governance);
@@ -278,7 +283,7 @@ fn many_alias_checks_change_without_recursion() {
 
 #[test]
 fn a_template_answers_to_names_of_a_bounded_length() {
-    let state = state_with(OLD_LEVEL, [commands::template(0)]);
+    let state = state_with([commands::template(0)]);
     let answers = |length| {
         let name = format!("q0-{}", "x".repeat(length));
         ResolvePreparedQuery(name.into()).ask(&state).value.is_some()
@@ -296,7 +301,7 @@ fn derived_tables_follow_changes_and_snapshots() {
     let removal = governance(GovernanceChange::RemovePolicy("p2".into()));
     let policies = [named(1, "old"), named(1, "new"), named(2, "removed"), removal];
     let chains = [protocol("http"), router("a", ["B".into()])];
-    let live = state_with(OLD_LEVEL, policies.into_iter().chain(chains));
+    let live = state_with(policies.into_iter().chain(chains));
     let mut restore = Restore::new(Header::of(&live)).unwrap();
     for chunk in chunks(&live) {
         restore.push(&chunk).unwrap();

@@ -39,6 +39,7 @@ pub(super) fn change(
                 settings.mode = Mode::parse(word).ok_or("no such mode")?;
             }
             settings.dry_run = args.take_key("dry-run") == Some("yes");
+            settings.public_discovery = args.take_key("public-discovery") == Some("yes");
             settings.tokens_allow_by_default = args.take_key("tokens") == Some("allow");
             if let Some(from) = args.take_key("grants-from") {
                 settings.grants_accepted_from = time(from)?;

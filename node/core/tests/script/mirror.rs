@@ -71,6 +71,5 @@ pub(super) fn show(MirrorView { mirror, is_running }: &MirrorView) -> String {
 }
 
 pub(super) fn show_safeguards(view: &SafeguardsView) -> String {
-    let shown = view.safeguards.as_ref().map(|all| format!("{all:?}"));
-    shown.unwrap_or_else(|| "not kept".into())
+    format!("{:?}", view.safeguards)
 }

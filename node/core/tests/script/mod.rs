@@ -54,7 +54,7 @@ use self::{
 /// Output of a script's command.
 pub(crate) type CommandOutput = Result<String, Box<dyn Error>>;
 
-/// State of a script, with its clock.
+/// State of a script, with its clock. By default it begins at feature level 1, as the replay of a log does.
 #[derive(Default)]
 pub(crate) struct Script {
     state: State,
@@ -82,6 +82,11 @@ impl Runner for Script {
 }
 
 impl Script {
+    /// Script that begins with an empty state at the newest feature level.
+    pub(crate) fn newest() -> Self {
+        Self { state: State::new().with_newest_rules(), ..Self::default() }
+    }
+
     fn step(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> CommandOutput {
         match name {
             "time" => {
@@ -423,14 +428,20 @@ impl Script {
     }
 }
 
-/// Encoded entry with one command, in hexadecimal. `rules=N` is the feature level.
+/// Encoded entry with one command, in hexadecimal. `rules=N` is the feature level of the release that wrote it.
 fn bytes(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
-    let level = args.take_key("rules").unwrap_or("1").parse()?;
+    let level: u32 = args.take_key("rules").unwrap_or("1").parse()?;
     let requests = vec![request(pos(args)?, args)?];
     let entry = Entry { time: Time(1), wall: WallTime(2), requests };
-    let bytes = codec::encode_entry(&entry);
+    let bytes = if level < 4 { in_format_1(&entry) } else { codec::encode_entry(&entry) };
     assert_eq!(codec::decode_entry(&bytes)?, entry, "an entry comes back");
     Ok(hex(&bytes))
+}
+
+/// Encodes an entry as the feature levels before 4 did.
+pub(crate) fn in_format_1(entry: &Entry) -> Vec<u8> {
+    let body = codec::encode_row(&(entry.time, entry.wall, &entry.requests));
+    [&1_u16.to_le_bytes()[..], &body].concat()
 }
 
 /// Decodes an entry that is given in hexadecimal.
@@ -460,13 +471,12 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Runs all scripts below a directory, each with an empty state.
-pub(crate) fn run_all(directory: &Path) {
+/// Runs all scripts below a directory, each from a new `begin()`.
+pub(crate) fn run_all(directory: &Path, begin: fn() -> Script) {
     let found = files(directory);
     assert!(!found.is_empty(), "no scripts in {}", directory.display());
     for path in found {
-        goldenscript::run(&mut Script::default(), &path)
-            .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        goldenscript::run(&mut begin(), &path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 }
 

@@ -295,6 +295,7 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     check.alias_service = args.take_key("alias").map(unparsed);
     check.alias_node = args.take_key("alias-node").map(unparsed);
     check.on_host = args.take_key("on-host") == Some("yes");
+    check.is_remote = args.take_key("remote") == Some("yes");
     check.host_lease = args.take_key("host-lease") == Some("yes");
     check.agent_reports_misses = args.take_key("reports-misses") == Some("yes");
     service.proxy = super::mesh::proxy(args)?;

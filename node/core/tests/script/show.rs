@@ -360,21 +360,17 @@ pub(crate) fn host(host: &spine_core::HostView) -> String {
         let on_host = if check.details.on_host { "(on host)" } else { "" };
         format!("{}={}{restored}{on_host}", check.definition.id, check.status.as_str())
     });
-    let tombstones = host.tombstones.iter().flatten().map(|id| match id {
+    let tombstones = host.tombstones.iter().map(|id| match id {
         spine_core::catalog::HostRowId::Instance(id) => format!("instance:{id}"),
         spine_core::catalog::HostRowId::Check(id) => format!("check:{id}"),
     });
-    let tombstones = if host.tombstones.is_some() {
-        format!(" tombstones [{}]", tombstones.collect::<Vec<_>>().join(" "))
-    } else {
-        String::new()
-    };
     format!(
-        "{} id={} at {} instances [{}] checks [{}]{tombstones}",
+        "{} id={} at {} instances [{}] checks [{}] tombstones [{}]",
         host.node.name,
         host.node.definition.id,
         host.node.definition.address,
         instances.join(" "),
-        checks.collect::<Vec<_>>().join(" ")
+        checks.collect::<Vec<_>>().join(" "),
+        tombstones.collect::<Vec<_>>().join(" ")
     )
 }

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn counting_visits_no_more_rows_than_it_counts_steps() {
-        let (mut state, mut w) = (State::new(), Writer::new(Index(1), Time(0), WallTime(0)));
+        let (mut state, mut w) =
+            (State::new().with_newest_rules(), Writer::new(Index(1), Time(0), WallTime(0)));
         for number in 0..1_000 {
             let put = Put {
                 key: format!("{number:04}").into(),

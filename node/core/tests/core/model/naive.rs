@@ -16,8 +16,8 @@ use std::{
 };
 
 use spine_core::{
-    Command, Index, Key, LeaseId, NodeName, Outcome, RULES_KNOWN, Renewal, Renewed, Request, RequestId,
-    SessionId, Time, Ttl,
+    Command, Index, Key, LeaseId, NodeName, Outcome, Renewal, Renewed, Request, RequestId, SessionId, Time,
+    Ttl,
 };
 
 pub(crate) use self::{
@@ -58,8 +58,6 @@ pub(crate) struct Model {
     pub(crate) assignments: BTreeMap<RowKey, (NodeName, Index, u64)>,
     assignments_begun: u64,
     rooted: bool,
-    /// Feature level, if it was raised.
-    raised: Option<u32>,
     pub(crate) sessions: BTreeMap<SessionId, Session>,
     /// All sessions that were ever opened.
     pub(crate) opened: Vec<SessionId>,
@@ -144,13 +142,6 @@ impl Model {
                 source: spine_core::UpdateSource::ServiceOrImplicit(Ttl(0)),
                 ..
             }) => Err("invalid"),
-            Command::Deregister(spine_core::Deregister { scope, .. })
-            | Command::CheckUpdate(spine_core::CheckUpdate { scope, .. })
-                if matches!(scope, spine_core::Scope::Host | spine_core::Scope::HostAgent)
-                    && self.level() < 8 =>
-            {
-                Err("rules_too_low")
-            }
             Command::Deregister(deregister) => self.deregister(deregister),
             Command::CheckUpdate(update) => self.report(update),
             Command::LeaseGrant(grant) => self.grant(*grant),
@@ -175,27 +166,12 @@ impl Model {
                 self.rooted = true;
                 Ok(Outcome::CaRootSet)
             }
-            Command::RulesRaise(level) if *level > self.level() && *level <= RULES_KNOWN => {
-                if self.level() < 8 && *level >= 8 {
-                    self.sessions.clear();
-                }
-                self.raised = Some(*level);
-                Ok(Outcome::RulesRaised(*level))
-            }
+            // The newest level is in force already.
             Command::RulesRaise(_) => Err("rules_unsupported"),
             Command::CatalogTxn(txn) => self.catalog_txn(txn),
             // All valid quotas are far larger than the state of a test.
             Command::QuotaSet(bytes) if !QUOTAS.contains(bytes) => Err("invalid"),
-            Command::QuotaSet(_) if self.level() < 2 => Err("rules_too_low"),
             Command::QuotaSet(bytes) => Ok(Outcome::QuotaSet(*bytes)),
-            Command::Registration(_)
-            | Command::HoldLimitSet(_)
-            | Command::HoldRelease
-            | Command::MemberAddresses(_)
-                if self.level() < 3 =>
-            {
-                Err("rules_too_low")
-            }
             Command::MemberAddresses(report) => match self.members.get(&report.member.name) {
                 Some(server) if server.id == report.member.id => Ok(Outcome::MemberUp),
                 _ => Err("unknown_member"),
@@ -228,10 +204,6 @@ impl Model {
                 unreachable!("the steps have no such command")
             }
         }
-    }
-
-    pub(crate) fn level(&self) -> u32 {
-        self.raised.unwrap_or(1)
     }
 
     fn renew(&mut self, renewal: &Renewal) -> Renewed {

@@ -153,7 +153,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => member_addresses(),
         1 => select(&["r1", "r2"][..]).prop_map(|id| Command::CaRootInitial(root(id))),
         1 => select(&["r1", "r2"][..]).prop_map(|id| Command::CaRootSet(root(id))),
-        2 => (0..=RULES_KNOWN + 1).prop_map(Command::RulesRaise),
+        1 => (0..=RULES_KNOWN + 1).prop_map(Command::RulesRaise),
         1 => Just(Command::HoldRelease),
         1 => select(&[1 << 20, 16 << 20, 1 << 30, 4 << 30, 1 << 40][..]).prop_map(Command::QuotaSet),
     ]

@@ -52,7 +52,7 @@ impl Model {
         }
         let mut register = register.clone();
         let node = &register.node;
-        if self.level() >= 3 && self.members.contains_key(node) {
+        if self.members.contains_key(node) {
             if let Some(update) = &mut register.node_update {
                 let own = &self.nodes[node].definition;
                 *update = NodeDefinition { meta: update.meta.clone(), ..own.clone() };
@@ -118,7 +118,7 @@ impl Model {
     /// True if the row is a member's own.
     pub(super) fn is_members_own(&self, (node, id): &RowKey) -> bool {
         let is_member = self.members.keys().any(|name| name.as_str() == node);
-        self.level() >= 3 && is_member && ["", "consul", "serfHealth"].contains(&id.as_str())
+        is_member && ["", "consul", "serfHealth"].contains(&id.as_str())
     }
 
     /// Returns true if anything changed.
@@ -197,8 +197,7 @@ impl Model {
             registered_again: before.as_ref().map_or(0, |row| row.registered_again),
             through: before.as_ref().map_or_default(|row| row.through.clone()),
             is_of_catalog: before.as_ref().map_or(
-                self.level() >= 8
-                    && register.existing == ExistingChecks::Overwrite
+                register.existing == ExistingChecks::Overwrite
                     && register.node_update.is_some()
                     && self.members.contains_key(&register.node),
                 |row| row.is_of_catalog,
@@ -211,11 +210,9 @@ impl Model {
         for old in &previous {
             self.take_over_checks(old, &key, register);
             self.restart_removal(&key);
-            if self.level() >= 8 {
-                let mut servers = self.instances[old].through.clone();
-                servers.push(NodeName::parse(&old.0).expect("a name"));
-                self.add_servers(&key, servers);
-            }
+            let mut servers = self.instances[old].through.clone();
+            servers.push(NodeName::parse(&old.0).expect("a name"));
+            self.add_servers(&key, servers);
         }
         changed |= self.register_checks(register, Some(&service.id));
         self.record_heartbeat(&key, register.heartbeat.map(|ttl| ttl.0), repeated);
@@ -226,8 +223,7 @@ impl Model {
         changed
     }
 
-    /// Finds previous registrations of the same process on nodes of other servers; before level 8, of absent
-    /// ones.
+    /// Finds previous registrations of the same process on nodes of other servers.
     fn previous_registrations(&self, register: &Register, service: &Service) -> Vec<RowKey> {
         if register.existing == ExistingChecks::Overwrite || !self.members.contains_key(&register.node) {
             return Vec::new();
@@ -237,8 +233,7 @@ impl Model {
             return Vec::new();
         }
         let servers = self.members.iter().chain(&self.gone);
-        let others =
-            servers.filter(|(node, server)| **node != register.node && (server.failed || self.level() >= 8));
+        let others = servers.filter(|(node, _)| **node != register.node);
         others
             .filter(|(node, _)| self.is_same_process(node, register, service))
             .map(|(node, _)| place(node))
@@ -253,7 +248,7 @@ impl Model {
         };
         self.instances.get(&(node.to_string(), service.id.to_string())).is_some_and(|row| {
             !row.is_of_catalog
-                && (self.level() < 8 || service.id.as_str() != "consul")
+                && service.id.as_str() != "consul"
                 && row.service.name == service.name
                 && row.service.port == service.port
                 && reached(node, &row.service) == reached(&register.node, service)
@@ -293,7 +288,7 @@ impl Model {
     fn record_heartbeat(&mut self, key: &RowKey, ttl: Option<u64>, repeated: bool) {
         let own = |check: &RowKey| !self.checks[check].implicit;
         let checked = self.checks_of(key).iter().any(own);
-        let (now, level) = (self.now, self.level());
+        let now = self.now;
         let Some(row) = self.instances.get_mut(key) else {
             return;
         };
@@ -302,7 +297,7 @@ impl Model {
             return;
         };
         let fresh = Heartbeat { last: now, repeats: 0, ttl, ends: None };
-        let least = if level >= 9 && ttl < 4_000 { ttl.div_ceil(4) } else { 2_000 };
+        let least = if ttl < 4_000 { ttl.div_ceil(4) } else { 2_000 };
         let heard = |before: Heartbeat| match now - before.last {
             gap if gap < least => before,
             gap if gap <= ttl || before.repeats >= 2 => {

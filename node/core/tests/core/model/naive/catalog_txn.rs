@@ -14,9 +14,6 @@ impl Model {
         if !txn.ops.iter().all(is_valid) {
             return Err("invalid");
         }
-        if self.level() < 2 {
-            return Err("rules_too_low");
-        }
         let before = self.clone();
         let mut draft = self.keys.draft(Index(self.index));
         let (mut done, mut unmet) = (Vec::new(), Vec::new());

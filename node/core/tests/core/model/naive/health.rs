@@ -100,7 +100,7 @@ impl Model {
     /// Restarts the time after which a critical instance is removed.
     pub(super) fn restart_removal(&mut self, key: &RowKey) {
         let is_critical = |check: &RowKey| self.checks[check].status == Status::Critical;
-        if self.level() >= 9 && self.checks_of(key).iter().any(is_critical) {
+        if self.checks_of(key).iter().any(is_critical) {
             self.instances.get_mut(key).expect("it has a check").registered_again = self.now;
         }
     }
@@ -185,11 +185,7 @@ impl Model {
         let is_ttl = |check: &Check| matches!(check.definition.kind, CheckKind::Ttl(_));
         let are_twins =
             is_ttl(&present) && is_ttl(&row) && present.definition.service == row.definition.service;
-        if self.level() >= 8
-            && are_twins
-            && present.status == Status::Critical
-            && row.status != Status::Critical
-        {
+        if are_twins && present.status == Status::Critical && row.status != Status::Critical {
             self.store(
                 key,
                 Check { status: row.status, output: row.output, critical_since: None, ..present },
@@ -202,7 +198,7 @@ impl Model {
         row.untold = None;
         let can_remove = row.definition.service.is_some() && row.definition.deregister_after.is_some();
         row.never_passed = row.status == Status::Critical
-            && self.checks.get(&key).map_or(self.level() >= 9 && can_remove, |before| before.never_passed);
+            && self.checks.get(&key).map_or(can_remove, |before| before.never_passed);
         row.set_deadlines(self.now, self.registered_again(&key.0, &row));
         if row.status == Status::Critical {
             self.doom_of_check(&key);
@@ -227,8 +223,7 @@ impl Model {
                 let row = self.implicit(&id, &key.1, ttl);
                 self.checks.insert(key.clone(), row);
             }
-            key = key
-                .filter(|key| self.level() < 8 || self.checks[key].definition.service.as_ref() == Some(&id));
+            key = key.filter(|key| self.checks[key].definition.service.as_ref() == Some(&id));
         }
         let key = key.ok_or("unknown_check")?;
         let mut row = self.checks[&key].clone();
@@ -245,7 +240,7 @@ impl Model {
         if row == *before && !created {
             row.set_deadlines(self.now, registered);
             self.checks.insert(key, row);
-        } else if self.level() >= 3 && row.status == before.status && !created {
+        } else if row.status == before.status && !created {
             row.set_deadlines(self.now, registered);
             row.untold.get_or_insert(self.now + 300_000);
             self.checks.insert(key, row);

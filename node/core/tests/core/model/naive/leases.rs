@@ -136,7 +136,7 @@ impl Model {
     /// Updates the deadline of the leases without a time to live, after a server was lost or came back.
     pub(super) fn update_orphans_deadline(&mut self, node: &NodeName, failed: bool) {
         self.orphans.remove(node);
-        let waits = |lease: &Lease| lease.ttl.is_none() && !(lease.doomed && self.level() >= 2);
+        let waits = |lease: &Lease| lease.ttl.is_none() && !lease.doomed;
         let has_any = self.leases.values().any(|lease| waits(lease) && lease.hangs_on(node));
         if failed && has_any {
             self.orphans.insert(node.clone(), self.now + ORPHAN_AFTER);

@@ -26,7 +26,6 @@ impl Model {
         let port = port.and_then(|port| port.parse().ok()).unwrap_or(0);
         // Hosts in the model are IPv4 addresses.
         let tags = ["lan", "wan", "lan_ipv4", "wan_ipv4"];
-        let tags = &tags[..if self.level() < 3 { 2 } else { 4 }];
         let addresses = tags.iter().map(|tag| ((*tag).into(), member.host.clone()));
         self.register(&Register {
             node: member.name.clone(),
@@ -52,9 +51,7 @@ impl Model {
         let mut gone = self.gone.remove(&member.name).unwrap_or_default();
         if !self.members.contains_key(&member.name) {
             self.update_orphans_deadline(&member.name, false);
-            if self.level() >= 2 {
-                gone.changed = Index(self.index);
-            }
+            gone.changed = Index(self.index);
         }
         let server = self.members.entry(member.name.clone()).or_insert(gone);
         server.id = member.id;
@@ -86,7 +83,7 @@ impl Model {
             let index = Index(self.index);
             self.members.values_mut().for_each(|server| server.changed = index);
             let failed = self.members.remove(name).is_some_and(|server| server.failed);
-            if !bare && self.level() >= 2 {
+            if !bare {
                 let server = Server { failed: true, since: self.now, changed: index, ..Server::default() };
                 self.gone.insert(name.clone(), server);
             }
