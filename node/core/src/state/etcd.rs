@@ -30,7 +30,7 @@ impl State {
 
     pub(super) fn update_etcd(&mut self, w: &mut Writer, update: &EtcdUpdate) -> Result<Outcome, Rejection> {
         match update {
-            EtcdUpdate::GrantLongLease(grant) => return self.grant_lease(w, *grant),
+            EtcdUpdate::GrantLongLease(grant) => return self.open_lease(w, grant.id, Some(grant.ttl), None),
             EtcdUpdate::AnnounceMember { id, peer_urls, is_learner } => {
                 self.check_new_member(*id, *is_learner)?;
                 let announcement =

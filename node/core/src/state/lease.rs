@@ -5,7 +5,7 @@
 use super::State;
 use crate::{
     access::{Owner, RequestAuthor},
-    command::{LeaseEnd, LeaseGrant, LeaseOpen, LeaseTerms, MemberStatus, Request, SpelledLeaseOpen, Status},
+    command::{LeaseEnd, LeaseTerms, MemberStatus, Request, SpelledLeaseOpen, Status},
     deadline::DeadlineKey,
     event::{Change, Delta, Event},
     id::{CheckKey, LeaseId, NodeName},
@@ -19,20 +19,41 @@ use crate::{
 };
 
 impl State {
-    pub(super) fn grant_lease(&mut self, w: &mut Writer, grant: LeaseGrant) -> Result<Outcome, Rejection> {
-        let LeaseGrant { id, ttl } = grant;
-        self.check_new_lease(id)?;
-        let ttl = ttl.max(limits::LEASE_TTL_MIN);
-        self.begin_lease(w, id, Some(ttl));
-        Ok(Outcome::LeaseGranted { id, ttl })
+    /// Creates a lease. One without `terms` depends on nothing but its time to live.
+    pub(super) fn open_lease(
+        &mut self,
+        w: &mut Writer,
+        id: LeaseId,
+        ttl: Option<Ttl>,
+        terms: Option<&LeaseTerms>,
+    ) -> Result<Outcome, Rejection> {
+        if self.leases.get(id).is_some() {
+            return Err(Rejection::LeaseExists(id));
+        }
+        if self.leases.rows.len() >= limits::LEASES_MAX {
+            return Err(Rejection::too_many("leases", limits::LEASES_MAX));
+        }
+        let terms = terms.map(|terms| self.checked_terms(terms)).transpose()?;
+        let ttl = ttl.map(|ttl| ttl.max(limits::LEASE_TTL_MIN));
+        self.leases.rows.put(id, Lease { ttl: ttl.unwrap_or_default(), create_index: w.index });
+        if let Some(ttl) = ttl {
+            self.deadlines.set(DeadlineKey::Lease(id), w.time.after(ttl));
+        } else if let Some(node) = terms.as_ref().and_then(|terms| terms.node.as_ref())
+            && self.liveness_of(node).status == MemberStatus::Failed
+        {
+            self.set_orphans_deadline(w, node);
+        }
+        if let Some(terms) = terms {
+            self.leases.load_terms(id, StoredTerms { terms, doomed: false }.into());
+        }
+        w.emit(Change::Lease(id, true));
+        Ok(Outcome::LeaseGranted { id, ttl: ttl.unwrap_or_default() })
     }
 
-    /// Creates a lease with terms.
-    pub(super) fn open_lease(&mut self, w: &mut Writer, open: &LeaseOpen) -> Result<Outcome, Rejection> {
-        let LeaseOpen { id, ttl, terms } = open;
+    /// Terms with the stored name of their node, if that has room for a lease and no check of theirs is critical.
+    fn checked_terms(&self, terms: &LeaseTerms) -> Result<LeaseTerms, Rejection> {
         let terms =
-            &LeaseTerms { node: terms.node.as_ref().map(|node| self.resolve_node(node)), ..terms.clone() };
-        self.check_new_lease(*id)?;
+            LeaseTerms { node: terms.node.as_ref().map(|node| self.resolve_node(node)), ..terms.clone() };
         if let Some(node) = &terms.node {
             if self.catalog.node(node).is_none() {
                 return Err(Rejection::UnknownNode(node.clone()));
@@ -48,17 +69,7 @@ impl State {
                 Some(Status::Passing | Status::Warning) => {}
             }
         }
-        let ttl = ttl.map(|ttl| ttl.max(limits::LEASE_TTL_MIN));
-        self.begin_lease(w, *id, ttl);
-        let row = StoredTerms { terms: terms.clone(), doomed: false };
-        self.leases.load_terms(*id, row.into());
-        if let Some(node) = &terms.node
-            && ttl.is_none()
-            && self.liveness_of(node).status == MemberStatus::Failed
-        {
-            self.set_orphans_deadline(w, node);
-        }
-        Ok(Outcome::LeaseGranted { id: *id, ttl: ttl.unwrap_or_default() })
+        Ok(terms)
     }
 
     pub(super) fn open_spelled_lease(
@@ -66,28 +77,9 @@ impl State {
         w: &mut Writer,
         SpelledLeaseOpen { open, ttl_text }: &SpelledLeaseOpen,
     ) -> Result<Outcome, Rejection> {
-        let outcome = self.open_lease(w, open)?;
+        let outcome = self.open_lease(w, open.id, open.ttl, Some(&open.terms))?;
         self.leases.ttl_texts.put(open.id, TtlText(ttl_text.clone()));
         Ok(outcome)
-    }
-
-    fn check_new_lease(&self, id: LeaseId) -> Result<(), Rejection> {
-        if self.leases.get(id).is_some() {
-            return Err(Rejection::LeaseExists(id));
-        }
-        if self.leases.rows.len() >= limits::LEASES_MAX {
-            return Err(Rejection::too_many("leases", limits::LEASES_MAX));
-        }
-        Ok(())
-    }
-
-    fn begin_lease(&mut self, w: &mut Writer, id: LeaseId, ttl: Option<Ttl>) {
-        let row = Lease { ttl: ttl.unwrap_or_default(), create_index: w.index };
-        self.leases.rows.put(id, row);
-        if let Some(ttl) = ttl {
-            self.deadlines.set(DeadlineKey::Lease(id), w.time.after(ttl));
-        }
-        w.emit(Change::Lease(id, true));
     }
 
     /// True if the lease is known to be this author's.
