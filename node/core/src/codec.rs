@@ -13,7 +13,7 @@ use self::formats::{EncodedEntry, Entry1, Entry2};
 use crate::{command::Entry, limits};
 
 /// Newest format of entries that this release reads and writes.
-pub const ENTRY_FORMAT: u16 = 2;
+pub(crate) const ENTRY_FORMAT: u16 = 2;
 /// Format of entries before feature level 4. Requests that servers forward to the leader always have it.
 pub const REQUEST_FORMAT: u16 = 1;
 

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Format of the snapshots that this release writes.
-pub const SNAPSHOT_FORMAT: u16 = 1;
+pub(crate) const SNAPSHOT_FORMAT: u16 = 1;
 /// Greatest size of a chunk, in bytes.
 pub const CHUNK_BYTES: usize = 64 << 10;
 

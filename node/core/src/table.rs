@@ -139,7 +139,7 @@ fn fingerprint<K: Serialize, V: Serialize>(key: &K, value: &V) -> (u128, u64) {
 }
 
 /// Contribution of an encoded row (key and value) to the digest of its table.
-pub fn row_digest(row: &[u8]) -> u128 {
+pub(crate) fn row_digest(row: &[u8]) -> u128 {
     xxhash_rust::xxh3::xxh3_128(row)
 }
 

@@ -236,7 +236,7 @@ impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
 
     /// Removes the entries whose keys are in `range` and returns them as a tree. O(log n): subtrees that are
     /// completely in the range are moved without being copied.
-    pub fn take_range<Q: Ord + ?Sized>(&mut self, range: impl RangeBounds<Q>) -> Self
+    pub(crate) fn take_range<Q: Ord + ?Sized>(&mut self, range: impl RangeBounds<Q>) -> Self
     where
         K: Borrow<Q>,
     {

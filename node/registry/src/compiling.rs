@@ -63,7 +63,7 @@ impl WorkQueue {
 
     /// The same queue, which refuses a request that has waited this long.
     #[must_use]
-    pub fn with_patience(self, patience: Duration) -> Self {
+    pub(crate) fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 

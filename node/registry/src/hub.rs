@@ -124,7 +124,7 @@ impl Hub {
     }
 
     /// Creates a hub with another limit on the number of waiters.
-    pub fn with_bound(state: State, waiting_max: usize) -> Self {
+    pub(crate) fn with_bound(state: State, waiting_max: usize) -> Self {
         Self::with_limits(state, waiting_max, Budget::unlimited())
     }
 

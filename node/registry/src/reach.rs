@@ -131,7 +131,7 @@ impl<'a> Calls<'a> {
     }
 
     /// Resolver to which a share leads.
-    pub fn resolver_of(self, split: &ChainSplit) -> Option<&'a ChainResolver> {
+    pub(crate) fn resolver_of(self, split: &ChainSplit) -> Option<&'a ChainResolver> {
         match self.chain.nodes.get(&split.next)? {
             ChainNode::Resolver(resolver) => Some(resolver),
             ChainNode::Router { .. } | ChainNode::Splitter { .. } => None,

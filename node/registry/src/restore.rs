@@ -175,11 +175,17 @@ fn with_room(bytes: u64) -> u64 {
 
 /// Executes a command, again if it failed for a reason that may pass.
 async fn execute(registry: &dyn Registry, cx: &Context, command: &Command) -> Result<(), Error> {
+    repeat(|| async {
+        Ok(registry.propose(&cx.with_default_deadline(), command.clone()).await?.result.map(drop)?)
+    })
+    .await
+}
+
+async fn repeat<F: Future<Output = Result<(), Error>>>(attempt: impl Fn() -> F) -> Result<(), Error> {
     let began = Instant::now();
     let (mut unanswered, mut last_answer) = (None, began);
     loop {
-        let proposed = registry.propose(&cx.with_default_deadline(), command.clone()).await;
-        let Err(error) = proposed.and_then(|applied| Ok(applied.result?)) else {
+        let Err(error) = attempt().await else {
             return Ok(());
         };
         let is_repeated = if matches!(error, Error::Overloaded { .. }) {
@@ -214,6 +220,13 @@ mod tests {
         let executed = execute(&local, &Context::new(Dialect::Consul), &Command::HoldRelease).await;
         assert_eq!(executed, Err(Error::NoLeader));
         assert!(began.elapsed() >= limits::RESTORE_RETRIES_TIME_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restore_waits_longer_for_an_overloaded_server() {
+        let (began, overloaded) = (Instant::now(), || Error::Overloaded { what: "writes".into(), limit: 1 });
+        assert_eq!(repeat(|| async { Err(overloaded()) }).await, Err(overloaded()));
+        assert!(began.elapsed() >= limits::RESTORE_ROOM_WAIT_MAX);
     }
 
     #[tokio::test(start_paused = true)]

@@ -38,7 +38,7 @@ use crate::{
 
 /// Longest time without an entry while any deadline exists. After a restart of all voters, cluster time
 /// continues from the last entry.
-pub const ENTRY_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const ENTRY_EVERY: Duration = Duration::from_secs(5);
 /// Longest time without an entry while old versions of keys are being deleted. Each entry deletes some of them, so
 /// empty ones are made if there are no others.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
@@ -189,12 +189,12 @@ impl Duties {
     }
 
     /// Sets the memory into which the history must fit.
-    pub fn set_memory(&mut self, memory: MemoryLimit) {
+    pub(crate) fn set_memory(&mut self, memory: MemoryLimit) {
         self.compaction.set_memory(memory);
     }
 
     /// Records that an entry was made.
-    pub fn entry_made(&mut self, now: Duration) {
+    pub(crate) fn entry_made(&mut self, now: Duration) {
         self.entry_made = now;
     }
 
@@ -210,7 +210,7 @@ impl Duties {
     }
 
     /// Records that a batch of renewals was applied.
-    pub fn renewals_applied(&mut self) {
+    pub(crate) fn renewals_applied(&mut self) {
         if let Some(awaited_renewals) = &mut self.awaited_renewals {
             *awaited_renewals = awaited_renewals.saturating_sub(1);
         }

@@ -345,7 +345,7 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
-    pub fn start_with_ceiling(
+    pub(crate) fn start_with_ceiling(
         settings: NodeSettings,
         ceiling: HistoryCeiling,
         world: World,

@@ -38,7 +38,7 @@ pub enum CaError {
 ///
 /// # Errors
 /// The root can't be created or stored, or the sealing key is not the cluster's.
-pub async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), CaError> {
+pub(crate) async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), CaError> {
     loop {
         let cx = Context::new(Dialect::Internal);
         let answer = match registry.read(&cx, &CaRoots, None).await {

@@ -80,19 +80,19 @@ pub mod defaults {
     /// Consul's port for DNS.
     pub const DNS_PORT: u16 = 8600;
     /// Consul's domain, which its users have in their configurations, and our own.
-    pub const DNS_DOMAINS: [&str; 2] = ["consul", "spine"];
+    pub(crate) const DNS_DOMAINS: [&str; 2] = ["consul", "spine"];
     /// Consul's port for servers.
     pub const PEER_PORT: u16 = 8300;
     /// Time to live, in `dev`, of a registration that its service repeats. A service that registers every 10
     /// s may miss two turns, and one that has stopped disappears within 40 s.
-    pub const DEV_SERVICE_TTL: Duration = Duration::from_secs(30);
+    pub(crate) const DEV_SERVICE_TTL: Duration = Duration::from_secs(30);
     /// Shortest allowed age limit of the keys' history. A watcher that loses its connection comes back within
     /// this time.
-    pub const HISTORY_AGE_MIN: Duration = Duration::from_mins(1);
+    pub(crate) const HISTORY_AGE_MIN: Duration = Duration::from_mins(1);
     /// Open connections on each port. A blocking query holds one, and each takes about 20 KiB.
     pub const CONNECTIONS_MAX: usize = 16_384;
     /// Time limit of a stop, unless the servers are far apart.
-    pub const STOP_WITHIN: Duration = Duration::from_secs(2);
+    pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(2);
     /// Part of that time for the requests in flight.
     pub const DRAIN: Duration = super::drain(STOP_WITHIN);
 }

@@ -38,7 +38,7 @@ use crate::config::{LogFormat, LogLevel};
 static RECENT: OnceLock<Recent> = OnceLock::new();
 
 /// Newest lines of this process's log, the oldest first. Empty if [`init_logging`] wasn't called.
-pub fn recent_lines() -> Vec<String> {
+pub(crate) fn recent_lines() -> Vec<String> {
     RECENT.get().map_or_default(Recent::lines)
 }
 

@@ -51,7 +51,7 @@ pub fn response_without_values(message: &str) -> String {
 }
 
 /// Error in a TOML file with its line and column. The parser's own text shows the whole line.
-pub fn toml_error(text: &str, error: &toml::de::Error) -> toml::de::Error {
+pub(crate) fn toml_error(text: &str, error: &toml::de::Error) -> toml::de::Error {
     let message = without_values(error.message());
     let message = with_nearest_key(&message).unwrap_or(message);
     let before = error.span().and_then(|span| text.get(..span.start));

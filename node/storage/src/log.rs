@@ -93,7 +93,7 @@ pub struct LogState {
 pub const VOTE_BYTES_MAX: usize = 1024;
 
 /// Maximum length of an identity in bytes.
-pub const IDENTITY_BYTES_MAX: usize = 1024;
+pub(crate) const IDENTITY_BYTES_MAX: usize = 1024;
 
 /// Callback of a write, called once when it is durable or has failed. It runs on the log's own thread, or in
 /// [`LogStore::submit`] if the write is refused. It must not block, because the next flush waits for it.

@@ -146,7 +146,7 @@ impl Catalog {
     }
 
     /// Finds a node by its name in any case: the exact match, or else the oldest of the other matches.
-    pub fn node_called(&self, name: &NodeName) -> Option<&Arc<Node>> {
+    pub(crate) fn node_called(&self, name: &NodeName) -> Option<&Arc<Node>> {
         self.nodes.get(name).or_else(|| {
             let folded = name.folded();
             let first = (folded.clone(), Index(0), NodeName::least());
@@ -212,7 +212,7 @@ impl Catalog {
     }
 
     /// Proxies that stand for a service, by node and id.
-    pub fn proxies_of(&self, service: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
+    pub(crate) fn proxies_of(&self, service: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
         self.proxies_from(service.folded(), NodeName::least())
     }
 

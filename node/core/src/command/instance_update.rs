@@ -73,7 +73,7 @@ impl ServiceChange {
     }
 
     /// True if it changes nothing but tags.
-    pub fn is_of_tags(&self) -> bool {
+    pub(crate) fn is_of_tags(&self) -> bool {
         Self { tags: None, remove_tags: Vec::new(), add_tags: Vec::new(), ..self.clone() }.is_empty()
     }
 }

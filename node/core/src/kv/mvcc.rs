@@ -202,7 +202,7 @@ impl Kv {
     }
 
     /// Number of keys that end with a lease.
-    pub fn count_of_lease(&self, lease: LeaseId) -> usize {
+    pub(crate) fn count_of_lease(&self, lease: LeaseId) -> usize {
         count_of(&self.by_lease, lease)
     }
 
@@ -212,7 +212,7 @@ impl Kv {
     }
 
     /// Number of locks that a lease holds.
-    pub fn count_locked_by(&self, lease: LeaseId) -> usize {
+    pub(crate) fn count_locked_by(&self, lease: LeaseId) -> usize {
         count_of(&self.by_lock, lease)
     }
 

@@ -48,7 +48,7 @@ impl Kv {
     }
 
     /// First rows of an interval as they were at a revision. The remaining rows are not counted.
-    pub fn first_at(
+    pub(crate) fn first_at(
         &self,
         range: &KeyRange,
         at: Revision,

@@ -79,7 +79,7 @@ impl Leases {
     }
 
     /// Ids of the leases with an id greater than `after`, or of all leases.
-    pub fn ids_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
+    pub(crate) fn ids_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.rows.range((start, Bound::Unbounded)).map(|(id, _)| *id)
     }
@@ -99,7 +99,7 @@ impl Leases {
     }
 
     /// Leases that end with a check, by id.
-    pub fn on_check(&self, check: &CheckKey) -> impl Iterator<Item = LeaseId> {
+    pub(crate) fn on_check(&self, check: &CheckKey) -> impl Iterator<Item = LeaseId> {
         let check = check.clone();
         self.by_check
             .range((check.clone(), LeaseId(0))..)

@@ -185,7 +185,7 @@ impl Links {
     }
 
     /// Links that a failover names: the nearest ones, and then the listed ones. Unknown names are skipped.
-    pub fn named_by(&self, failover: &QueryFailover) -> Vec<&Arc<Link>> {
+    pub(crate) fn named_by(&self, failover: &QueryFailover) -> Vec<&Arc<Link>> {
         let mut nearest = self.by_round_trip();
         nearest.sort_by_key(|link| (!link.is_complete, link.problem.is_some()));
         nearest.truncate(failover.nearest as usize);

@@ -34,7 +34,7 @@ impl State {
     ///
     /// # Errors
     /// Same as when the transaction is applied.
-    pub fn read_catalog_txn(&self, txn: &CatalogTxn) -> Result<Outcome, Rejection> {
+    pub(crate) fn read_catalog_txn(&self, txn: &CatalogTxn) -> Result<Outcome, Rejection> {
         if !txn.is_read_only() {
             return Err(Rejection::invalid("the transaction is not read-only"));
         }

@@ -152,7 +152,7 @@ impl<T, C: Ord + Clone> FairQueue<T, C> {
 
     /// Advances the clock for work that wasn't charged, because its client has left. Otherwise clients that come and
     /// go would keep those waiting that were charged.
-    pub fn count_departed(&mut self, work: u64) {
+    pub(crate) fn count_departed(&mut self, work: u64) {
         self.clock += u128::from(work) / (self.backlogs.len() as u128 + 1);
     }
 
@@ -165,7 +165,7 @@ impl<T, C: Ord + Clone> FairQueue<T, C> {
     }
 
     /// Does the same for the items of one client.
-    pub fn extract_of(&mut self, client: &C, mut is_removed: impl FnMut(&T) -> bool) -> Vec<T> {
+    pub(crate) fn extract_of(&mut self, client: &C, mut is_removed: impl FnMut(&T) -> bool) -> Vec<T> {
         let clock = self.clock;
         self.change(client, |backlog| {
             let first_work = |backlog: &Backlog<T>| backlog.items.front().map_or(0, |first| first.cost.work);

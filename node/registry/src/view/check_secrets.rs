@@ -14,7 +14,7 @@ use super::View;
 
 impl View {
     /// Leaves out of a value the secrets of the checks that the sender may not write.
-    pub fn conceal<T>(&self, value: &mut T, visit: VisitChecks<T>) {
+    pub(crate) fn conceal<T>(&self, value: &mut T, visit: VisitChecks<T>) {
         if self.shows_all_secrets() {
             return;
         }

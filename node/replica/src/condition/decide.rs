@@ -15,18 +15,18 @@ use std::time::Duration;
 use super::Pace;
 
 /// Half of the writes of a slow disk take longer than this. A busy rotating disk needs less.
-pub const SLOW: Duration = Duration::from_millis(50);
+pub(crate) const SLOW: Duration = Duration::from_millis(50);
 /// Factor by which writes of a slow disk take longer than elsewhere. If all disks are slow, no server is
 /// better.
-pub const SLOWER_TIMES: u32 = 10;
+pub(crate) const SLOWER_TIMES: u32 = 10;
 /// Time for which a disk must be slow. A disk that is busy with something else for a moment is tolerated.
-pub const SLOW_FOR: Duration = Duration::from_secs(10);
+pub(crate) const SLOW_FOR: Duration = Duration::from_secs(10);
 /// Time after which a write that has not finished may never do so.
 pub const STUCK: Duration = Duration::from_secs(5);
 /// Time after such a transfer in which the new leader keeps leadership, unless its disk is stuck.
-pub const NOT_AGAIN_WITHIN: Duration = Duration::from_mins(5);
+pub(crate) const NOT_AGAIN_WITHIN: Duration = Duration::from_mins(5);
 /// Fewest writes from which a disk's speed is rated.
-pub const WRITES_MIN: u32 = 3;
+pub(crate) const WRITES_MIN: u32 = 3;
 /// Longest pause between two checks. After a longer one, the time for which the disk was slow begins anew.
 const CHECK_GAP_MAX: Duration = Duration::from_secs(3);
 

@@ -97,7 +97,7 @@ impl Pace {
     }
 
     /// Time that a write has to expect: the median, or the time of the write in progress if that is longer.
-    pub fn slowness(&self) -> Duration {
+    pub(crate) fn slowness(&self) -> Duration {
         self.median.max(self.waiting)
     }
 }

@@ -67,7 +67,7 @@ impl Comparison {
 
     /// Returns one difference at an index where most of the voters contradict this server, if there is such
     /// an index. `peers` are the other voters, `voters` is the number of all.
-    pub fn contradicted(&self, peers: &BTreeSet<u64>, voters: usize) -> Option<Difference> {
+    pub(crate) fn contradicted(&self, peers: &BTreeSet<u64>, voters: usize) -> Option<Difference> {
         self.differing.values().find_map(|differing| {
             let of_voters = || differing.iter().filter(|(peer, _)| peers.contains(peer));
             let most = 2 * of_voters().count() > voters;

@@ -109,7 +109,7 @@ enum RaiseBlocker<'a> {
 
 impl<'a> Servers<'a> {
     /// Newest feature level that every member knows; 0 while one hasn't announced yet which it knows.
-    pub fn known_by_all(self) -> u32 {
+    pub(crate) fn known_by_all(self) -> u32 {
         let known = self.members.keys().map(|id| self.known_by(*id));
         known.min().unwrap_or(0)
     }

@@ -191,7 +191,7 @@ impl Members {
     ///
     /// # Errors
     /// The same as for [`remove`](Self::remove).
-    pub async fn remove_by_id(&self, node: u64, deadline: Instant) -> Result<u64, Error> {
+    pub(crate) async fn remove_by_id(&self, node: u64, deadline: Instant) -> Result<u64, Error> {
         let name = self.consensus.member_names().remove(&node);
         let name = name.ok_or_else(|| Error::NoMember(node.to_string().into()))?;
         self.remove_one(&name, node, deadline).await

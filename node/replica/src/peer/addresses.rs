@@ -33,7 +33,7 @@ impl PeerAddresses {
     }
 
     /// Address that another server reported for this one.
-    pub fn reported_by_another(&self, node: u64) -> Option<String> {
+    pub(crate) fn reported_by_another(&self, node: u64) -> Option<String> {
         self.0.read().get(&node)?.by_another.clone()
     }
 
@@ -52,7 +52,7 @@ impl PeerAddresses {
     }
 
     /// Records the address that another server reports for this one.
-    pub fn record_from_another(&self, node: u64, address: &str) {
+    pub(crate) fn record_from_another(&self, node: u64, address: &str) {
         if !address.is_empty() {
             self.0.write().entry(node).or_default().by_another = Some(address.to_owned());
         }

@@ -146,7 +146,7 @@ impl Links {
     }
 
     /// Records the address that a peer reports for itself. Links to its previous address are dropped.
-    pub fn record_address(&self, node: u64, address: &str) {
+    pub(crate) fn record_address(&self, node: u64, address: &str) {
         if let Some(before) = self.addresses.record(node, address) {
             if let Some(tls) = &self.tls {
                 tls.forget(&before);

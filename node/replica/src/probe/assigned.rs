@@ -126,7 +126,7 @@ impl AssignedCheck {
     }
 
     /// Returns the finding that should be reported now, if there is one.
-    pub fn unreported(&self, now: Instant) -> Option<&ProbeResult> {
+    pub(crate) fn unreported(&self, now: Instant) -> Option<&ProbeResult> {
         let latest = self.latest.as_ref()?;
         let changed = latest.status != self.check.status || self.ends_silence(latest);
         let output_changed = latest.output != self.check.output;

@@ -25,13 +25,13 @@ use super::{
 use crate::startup::identity::Identity;
 
 /// Minimum bytes of log between two checkpoints.
-pub const LOGGED_MIN: u64 = 32 << 20;
+pub(crate) const LOGGED_MIN: u64 = 32 << 20;
 /// Maximum bytes of log between two checkpoints. The history of the keys makes the state grow by more than is
 /// logged. Without this limit, no checkpoint would become due before the quota is reached. The log that is
 /// kept for two generations thus stays at about 1 GiB.
-pub const LOGGED_MAX: u64 = 512 << 20;
+pub(crate) const LOGGED_MAX: u64 = 512 << 20;
 /// Minimum bytes of log that are worth a checkpoint at a graceful stop.
-pub const LOGGED_AT_STOP: u64 = 1 << 20;
+pub(crate) const LOGGED_AT_STOP: u64 = 1 << 20;
 
 /// Length of the pieces in which the state is stored, in bytes. Whatever the limit of its cache, sled holds
 /// about 4,000 rows in memory while it writes.
@@ -150,7 +150,7 @@ impl Checkpoints {
     }
 
     /// Writes a checkpoint and verifies it, and reports the progress.
-    pub fn write_telling(
+    pub(crate) fn write_telling(
         &self,
         identity: &Identity,
         applied: &Applied,
@@ -203,7 +203,7 @@ impl Checkpoints {
     }
 
     /// Last log index that may be purged. `None` if nothing may be purged.
-    pub fn log_covered(&self) -> Result<Option<u64>, CheckpointError> {
+    pub(crate) fn log_covered(&self) -> Result<Option<u64>, CheckpointError> {
         // Generation 0 is the state before the log's first entry, which has index 0. That entry must be kept
         // for it.
         Ok(self.engine.log_index_kept()?.filter(|index| *index > 0))

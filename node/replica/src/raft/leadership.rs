@@ -271,7 +271,7 @@ impl Consensus {
 
     /// Returns true if this node is in contact with its cluster: it knows a leader, or it is the leader and a
     /// majority responded within the last election timeout.
-    pub fn hears_cluster(&self) -> bool {
+    pub(crate) fn hears_cluster(&self) -> bool {
         let leader = self.leader.borrow().as_ref().map(|leader| leader.id);
         leader.is_some_and(|leader| {
             let answered = || self.majority_heard().is_some_and(|ago| ago <= self.timing.election_timeout());
@@ -288,7 +288,7 @@ impl Consensus {
 
     /// Greatest cluster time received from the newest leader. If this node becomes leader, its own clock must
     /// not start lower.
-    pub fn heard_time(&self) -> Time {
+    pub(crate) fn heard_time(&self) -> Time {
         Time(self.contact.leader_time_ms())
     }
 
@@ -300,7 +300,7 @@ impl Consensus {
 
     /// Sets the cluster time that this node, as the leader of `term`, sends with its entries and heartbeats
     /// from now on.
-    pub fn tell_time(&self, term: u64, time: Time) {
+    pub(crate) fn tell_time(&self, term: u64, time: Time) {
         *self.contact.own_time.lock() = (term, time.0);
         self.contact.record_progress(time.0);
     }
@@ -330,7 +330,7 @@ impl Consensus {
     }
 
     /// Transfers leadership to a voter, and waits until this or another node leads.
-    pub async fn transfer_to(&self, node: u64) -> Result<Leader, TransferError> {
+    pub(crate) async fn transfer_to(&self, node: u64) -> Result<Leader, TransferError> {
         if !self.leads() {
             return Err(TransferError::NotLeader);
         }

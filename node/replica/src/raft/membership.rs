@@ -131,7 +131,7 @@ pub enum ChangeError {
 
 impl Consensus {
     /// Returns the members and their state. `None` if this node isn't the leader.
-    pub fn composition(&self) -> Option<MembersView> {
+    pub(crate) fn composition(&self) -> Option<MembersView> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matched = metrics.replication?;
         let newest = metrics.membership_config;
@@ -169,7 +169,7 @@ impl Consensus {
     }
 
     /// Names of the members by node id. Includes members that a change in progress adds or removes.
-    pub fn member_names(&self) -> BTreeMap<u64, String> {
+    pub(crate) fn member_names(&self) -> BTreeMap<u64, String> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let rosters = [metrics.membership_config, metrics.committed_membership_config];
         let members = rosters.iter().flat_map(|roster| roster.nodes());
@@ -183,7 +183,7 @@ impl Consensus {
     }
 
     /// Members as of the newest log entry, committed or not. Raft counts votes by these.
-    pub fn newest_roster(&self, cluster: ClusterId) -> Option<Roster> {
+    pub(crate) fn newest_roster(&self, cluster: ClusterId) -> Option<Roster> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         Roster::of(cluster, &metrics.membership_config)
     }

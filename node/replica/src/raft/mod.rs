@@ -372,7 +372,7 @@ impl Consensus {
     }
 
     /// Sends an additional heartbeat at once, if this node is the leader.
-    pub async fn send_heartbeat(&self) {
+    pub(crate) async fn send_heartbeat(&self) {
         let _ = self.raft.trigger().heartbeat().await;
     }
 
@@ -508,7 +508,7 @@ impl Consensus {
 
     /// Drops the snapshot that was kept for lagging members once none of them fetches it any more. Also drops
     /// a partly received snapshot whose transfer wasn't resumed.
-    pub fn drop_expired_snapshots(&self) {
+    pub(crate) fn drop_expired_snapshots(&self) {
         self.offers.held();
         self.snapshot_receiver.drop_expired();
     }

@@ -124,7 +124,7 @@ impl Roster {
 
     /// Describes these members as the bootstrap of the cluster. For a server that has no record of the
     /// bootstrap, because it joined later or created the cluster alone.
-    pub fn as_bootstrap(&self) -> ClusterBootstrap {
+    pub(crate) fn as_bootstrap(&self) -> ClusterBootstrap {
         let members = self.members.iter();
         ClusterBootstrap {
             cluster: self.cluster,
@@ -145,19 +145,19 @@ impl Roster {
     }
 
     /// Returns true if there is a voter besides `node`.
-    pub fn has_other_voters(&self, node: u64) -> bool {
+    pub(crate) fn has_other_voters(&self, node: u64) -> bool {
         self.others(node).any(|(_, member)| member.votes)
     }
 
     /// Returns true if this roster is from a later log entry than `other`.
-    pub fn is_newer_than(&self, other: &Self) -> bool {
+    pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         let place = |roster: &Self| roster.at.map(|at| (at.index, at.term));
         place(self).cmp(&place(other)) == Ordering::Greater
     }
 
     /// Returns the newer of the two rosters.
     #[must_use]
-    pub fn or_newer(self, other: Self) -> Self {
+    pub(crate) fn or_newer(self, other: Self) -> Self {
         if other.is_newer_than(&self) { other } else { self }
     }
 

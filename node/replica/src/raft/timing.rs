@@ -75,7 +75,7 @@ impl Timing {
 
     /// Election timeout. A follower without contact to a leader for this time may have campaigned. Another server
     /// that was silent for this time counts as not responding.
-    pub fn election_timeout(self) -> Duration {
+    pub(crate) fn election_timeout(self) -> Duration {
         (self.lease() + self.campaign_delay_min()).max(self.heartbeat() * 6)
     }
 

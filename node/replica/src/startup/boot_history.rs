@@ -73,7 +73,7 @@ impl BootHistory {
 
     /// Cluster time since which only releases that support the same feature level as this one have used this
     /// directory. `None` if it isn't stored.
-    pub fn release_since(&self) -> Option<Time> {
+    pub(crate) fn release_since(&self) -> Option<Time> {
         self.release_since
     }
 
@@ -82,7 +82,7 @@ impl BootHistory {
     ///
     /// # Errors
     /// Errors of the disk.
-    pub fn record_release(
+    pub(crate) fn record_release(
         &mut self,
         files: &Arc<dyn Files>,
         directory: &Path,
@@ -164,7 +164,7 @@ const BOOT_BYTES: usize = 20;
 ///
 /// A missing file counts as 0, because a crash during the first start leaves none. If the file was lost
 /// later, the number falls, and [`BootHistory::record_start`] raises it again.
-pub fn raise_boot_number(files: &dyn Files, directory: &Path) -> io::Result<u64> {
+pub(crate) fn raise_boot_number(files: &dyn Files, directory: &Path) -> io::Result<u64> {
     let number = boot_number(files, directory)? + 1;
     atomic_file::replace(files, directory, BOOT_FILE, &boot_bytes(number))?;
     Ok(number)

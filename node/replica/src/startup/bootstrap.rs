@@ -144,7 +144,7 @@ pub fn next_step(own: &EmptyServer, answers: &FounderAnswers) -> BootstrapStep {
 }
 
 /// Newest feature level that this server and all founders that responded support.
-pub fn common_rules(answers: &FounderAnswers) -> u32 {
+pub(crate) fn common_rules(answers: &FounderAnswers) -> u32 {
     let known = answers.values().flatten().map(|other| other.rules);
     known.fold(RULES_KNOWN, u32::min)
 }
@@ -256,7 +256,7 @@ fn first_voters(own: &EmptyServer, present: &[Introduction]) -> BTreeMap<u64, Pe
 }
 
 /// Lists the missing servers in one line of text.
-pub fn list_missing(missing: &[MissingServer]) -> String {
+pub(crate) fn list_missing(missing: &[MissingServer]) -> String {
     let missing: BTreeSet<_> = missing.iter().map(ToString::to_string).collect();
     missing.into_iter().collect::<Vec<_>>().join(", ")
 }

@@ -223,7 +223,7 @@ impl ClusterFormation {
     /// # Errors
     /// Another server remembers more than this disk holds, this server was removed, or a seed belongs to
     /// another cluster.
-    pub async fn confirm_disk(
+    pub(crate) async fn confirm_disk(
         &self,
         report: DurabilityReport,
         boots: BootHistory,

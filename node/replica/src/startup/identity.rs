@@ -89,7 +89,7 @@ impl Identity {
     }
 
     /// Id of this server's node in the catalog: a UUID derived from the cluster id and the node id.
-    pub fn catalog_uuid(&self) -> Arc<str> {
+    pub(crate) fn catalog_uuid(&self) -> Arc<str> {
         let node = u128::from(self.node);
         let bits = self.cluster.0 ^ (node << 64 | node);
         uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string().into()

@@ -47,7 +47,7 @@ impl PeerReports {
     /// Returns the same data, bound to the lock of the data directory. Once nothing else holds the lock,
     /// writes fail.
     #[must_use]
-    pub fn with_lock(self, lock: &Arc<dyn DirLock>) -> Self {
+    pub(crate) fn with_lock(self, lock: &Arc<dyn DirLock>) -> Self {
         Self { lock: Some(Arc::downgrade(lock)), ..self }
     }
 

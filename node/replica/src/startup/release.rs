@@ -26,7 +26,7 @@ impl Release {
     ///
     /// # Errors
     /// The reason, and what to do.
-    pub fn check_supports(&self, in_force: u32, name: &str) -> Result<(), String> {
+    pub(crate) fn check_supports(&self, in_force: u32, name: &str) -> Result<(), String> {
         let Self { version, rules } = self;
         if *rules >= in_force {
             return Ok(());

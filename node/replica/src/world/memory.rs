@@ -20,7 +20,7 @@ pub fn read_limit() -> Option<MemoryLimit> {
 }
 
 /// Memory of a node that runs within another program.
-pub fn of_embedded_node() -> MemoryLimit {
+pub(crate) fn of_embedded_node() -> MemoryLimit {
     embedded_share(of_process())
 }
 

@@ -14,7 +14,7 @@ use rustix::{
 use crate::config::{Options, combined};
 
 /// Path of the server's configuration file.
-pub const CONFIG_FILE: &str = "/etc/spine/spine.toml";
+pub(crate) const CONFIG_FILE: &str = "/etc/spine/spine.toml";
 
 /// Data directory of the unit. systemd makes it a link to the second one.
 pub(super) const DATA_DIR: &str = "/var/lib/spine";

@@ -267,7 +267,7 @@ impl Metrics {
     }
 
     /// Sets the time at which the certificate of `port` expires.
-    pub fn certificate_expires(&self, port: &'static str, unix_seconds: i64) {
+    pub(crate) fn certificate_expires(&self, port: &'static str, unix_seconds: i64) {
         self.certificate_expiry.get([("port", port)]).set(unix_seconds);
     }
 
@@ -389,12 +389,12 @@ impl Metrics {
     }
 
     /// Counts a connection to `port` that was closed at once because of the limit.
-    pub fn connection_refused(&self, port: &'static str) {
+    pub(crate) fn connection_refused(&self, port: &'static str) {
         self.connections_refused.get([("port", port)]).inc();
     }
 
     /// Counts a request or a connection that was refused because its client had reached a limit.
-    pub fn client_refused(&self, limit: &'static str) {
+    pub(crate) fn client_refused(&self, limit: &'static str) {
         self.client_refusals.get([("limit", limit)]).inc();
     }
 }

@@ -48,7 +48,7 @@ impl Governance {
     /// Forgets revocations and tokens that expire at `time` or earlier, and tokens of removed auth methods.
     /// One call drops a bounded number of rows. Returns true if there are more, so that another call is
     /// needed.
-    pub fn forget_expired(&mut self, index: Index, time: WallTime) -> bool {
+    pub(crate) fn forget_expired(&mut self, index: Index, time: WallTime) -> bool {
         self.forgotten_before = self.forgotten_before.max(time);
         for _ in 0..limits::FORGOTTEN_MAX {
             if self.drop_token_without_method(index) {

@@ -48,7 +48,7 @@ impl Governance {
 
     /// Removes an auth method with its binding rules. The tokens of its logins aren't valid any more, and are
     /// dropped by later entries. Returns false if it doesn't exist.
-    pub fn remove_auth_method(&mut self, index: Index, name: &Arc<str>) -> bool {
+    pub(crate) fn remove_auth_method(&mut self, index: Index, name: &Arc<str>) -> bool {
         let Some(row) = self.auth_methods.remove(name) else {
             return false;
         };
@@ -69,7 +69,7 @@ impl Governance {
     ///
     /// # Errors
     /// A limit is exceeded, or the auth method doesn't exist.
-    pub fn set_binding_rule(&mut self, index: Index, rule: BindingRule) -> Result<(), Rejection> {
+    pub(crate) fn set_binding_rule(&mut self, index: Index, rule: BindingRule) -> Result<(), Rejection> {
         check_name("binding rule ID", &rule.id)?;
         let methods = std::slice::from_ref(&rule.method);
         check_links("auth method", methods, |name| self.auth_methods.contains(name))?;
@@ -80,14 +80,14 @@ impl Governance {
     }
 
     /// Removes a binding rule. Tokens of earlier logins keep their rights. Returns false if it doesn't exist.
-    pub fn remove_binding_rule(&mut self, index: Index, id: &Arc<str>) -> bool {
+    pub(crate) fn remove_binding_rule(&mut self, index: Index, id: &Arc<str>) -> bool {
         let found = self.binding_rules.remove(id).is_some();
         self.record_link_removal(index, found)
     }
 
     /// Index of the last change of what decides about the logins of an auth method: the method and all
     /// binding rules. `None` if the method doesn't exist.
-    pub fn method_changed(&self, method: &Arc<str>) -> Option<Index> {
+    pub(crate) fn method_changed(&self, method: &Arc<str>) -> Option<Index> {
         let method = self.auth_methods.get(method)?.modify_index;
         let rules = self.binding_rules.newest(..).unwrap_or_default();
         Some(method.max(rules).max(self.link_removed))

@@ -88,7 +88,7 @@ impl Governance {
 
     /// Removes a policy. Tokens and roles that are linked to it lose its rules. Returns false if it doesn't
     /// exist.
-    pub fn remove_policy(&mut self, index: Index, id: &Arc<str>) -> bool {
+    pub(crate) fn remove_policy(&mut self, index: Index, id: &Arc<str>) -> bool {
         let row = self.policies.remove(id);
         rename(&mut self.policy_names, row.as_ref().map(|row| &row.content.name), None);
         self.record_link_removal(index, row.is_some())
@@ -122,7 +122,7 @@ impl Governance {
     }
 
     /// Removes a role. Tokens that are linked to it lose its rules. Returns false if it doesn't exist.
-    pub fn remove_role(&mut self, index: Index, id: &Arc<str>) -> bool {
+    pub(crate) fn remove_role(&mut self, index: Index, id: &Arc<str>) -> bool {
         let row = self.roles.remove(id);
         rename(&mut self.role_names, row.as_ref().map(|row| &row.content.name), None);
         self.record_link_removal(index, row.is_some())
@@ -170,7 +170,7 @@ impl Governance {
     ///
     /// # Errors
     /// The token is the anonymous one, which is always there.
-    pub fn remove_token(&mut self, index: Index, accessor: &Arc<str>) -> Result<bool, Rejection> {
+    pub(crate) fn remove_token(&mut self, index: Index, accessor: &Arc<str>) -> Result<bool, Rejection> {
         if **accessor == *ANONYMOUS {
             return Err(Rejection::invalid("the anonymous token can't be removed"));
         }

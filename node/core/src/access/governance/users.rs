@@ -25,7 +25,7 @@ impl Governance {
     ///
     /// # Errors
     /// A limit is exceeded, or a role doesn't exist.
-    pub fn set_user(&mut self, index: Index, user: User) -> Result<(), Rejection> {
+    pub(crate) fn set_user(&mut self, index: Index, user: User) -> Result<(), Rejection> {
         check_name("user name", &user.name)?;
         check_links("user roles", &user.roles, |name| **name == *ROOT || self.user_roles.contains(name))?;
         let name = user.name.clone();
@@ -35,7 +35,7 @@ impl Governance {
     }
 
     /// Removes a user. Returns false if it doesn't exist.
-    pub fn remove_user(&mut self, index: Index, name: &Arc<str>) -> bool {
+    pub(crate) fn remove_user(&mut self, index: Index, name: &Arc<str>) -> bool {
         let found = self.users.remove(name).is_some();
         if found {
             self.revision = index;
@@ -47,7 +47,7 @@ impl Governance {
     ///
     /// # Errors
     /// A limit is exceeded, an interval of keys is empty, or the role is the built-in one.
-    pub fn set_user_role(&mut self, index: Index, role: UserRole) -> Result<(), Rejection> {
+    pub(crate) fn set_user_role(&mut self, index: Index, role: UserRole) -> Result<(), Rejection> {
         if *role.name == *ROOT {
             return Err(Rejection::invalid("the built-in role can't be changed"));
         }
@@ -70,7 +70,7 @@ impl Governance {
 
     /// Removes a role, also from its users. Otherwise they would have a later role of the same name. Returns
     /// false if it doesn't exist.
-    pub fn remove_user_role(&mut self, index: Index, name: &Arc<str>) -> bool {
+    pub(crate) fn remove_user_role(&mut self, index: Index, name: &Arc<str>) -> bool {
         let found = self.user_roles.remove(name).is_some();
         if !self.record_link_removal(index, found) {
             return false;

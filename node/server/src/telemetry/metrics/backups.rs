@@ -19,7 +19,7 @@ pub(crate) struct BackupProgress {
 
 impl Metrics {
     /// Sets the age of the newest backup. `None`: there is none, or another server writes them.
-    pub fn newest_backup(&self, age: Option<Duration>) {
+    pub(crate) fn newest_backup(&self, age: Option<Duration>) {
         self.backup_age.set(age.map_or(f64::NAN, |age| age.as_secs_f64()));
         let mut progress = self.backups.lock();
         progress.age = age;
@@ -32,7 +32,7 @@ impl Metrics {
     }
 
     /// Counts a failed backup.
-    pub fn backup_failed(&self) {
+    pub(crate) fn backup_failed(&self) {
         self.backup_failures.inc();
         self.backups.lock().is_failing = true;
     }
