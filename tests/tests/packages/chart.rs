@@ -397,15 +397,11 @@ fn the_pods_of_release_0_4_stay_open_and_empty_ones_join_them() {
         old.start(&mut pods[..3]);
         pods[0].await_spine("kv put color blue");
 
-        // Kubernetes replaces the last pod first. The new pod meets servers of both releases.
-        pods[2].upgrade();
-        unchanged.start(&mut pods[2..3]);
+        // An upgrade that skips releases stops all pods.
+        pods[..3].iter_mut().for_each(Container::upgrade);
+        unchanged.start(&mut pods[..3]);
         grown.start(&mut pods[3..]);
         await_cluster(&pods);
-        for ordinal in [1, 0] {
-            pods[ordinal].upgrade();
-            unchanged.start(&mut pods[ordinal..=ordinal]);
-        }
         pods[0].lose_data();
         grown.start(&mut pods[..1]);
         await_cluster(&pods);

@@ -138,8 +138,8 @@ fn recovery_files_of_older_releases_restore_and_are_replaced() {
     });
 }
 
-/// Sets a cluster up with a release, upgrades it, takes it back and upgrades it for good. Then the servers lose
-/// their data. Returns the machines, and the grant of the host's service.
+/// Sets a cluster up with a release, and upgrades it. To the previous release it goes back once, and an older one needs
+/// a full stop. Then the servers lose their data. Returns the machines, and the grant of the host's service.
 fn upgrade_and_lose_the_servers(release: &Release) -> (Site, String) {
     let mut site = Site::new();
     for machine in SERVERS.into_iter().chain([HOST, LAPTOP]) {
@@ -154,12 +154,19 @@ fn upgrade_and_lose_the_servers(release: &Release) -> (Site, String) {
     let register = format!("localhost:8500/v1/agent/service/register?token={grant}");
     site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout"}}'"#));
 
+    let is_previous = release.version == release::previous().version;
     let restart_all = |site: &mut Site, switch: &dyn Fn(&mut Site, &str)| {
-        for server in SERVERS {
-            site.stop(server);
-            switch(site, server);
-            site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
-            site.until_logged(server, "· ready");
+        for servers in SERVERS.chunks(if is_previous { 1 } else { SERVERS.len() }) {
+            for server in servers {
+                site.stop(server);
+            }
+            for server in servers {
+                switch(site, server);
+                site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
+            }
+            for server in servers {
+                site.until_logged(server, "· ready");
+            }
             must_serve(site, &grant);
         }
         site.stop(HOST);
@@ -178,8 +185,10 @@ fn upgrade_and_lose_the_servers(release: &Release) -> (Site, String) {
     site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout", "ID": "later"}}'"#));
     let drain = format!("localhost:8500/v1/agent/service/maintenance/later?enable=true&token={grant}");
     site.must(HOST, &format!("curl -f -X PUT '{drain}'"));
-    restart_all(&mut site, &|site, machine| downgrade(site, machine, release));
-    must_have_stored(&mut site);
+    if is_previous {
+        restart_all(&mut site, &|site, machine| downgrade(site, machine, release));
+        must_have_stored(&mut site);
+    }
     restart_all(&mut site, &upgrade);
     must_have_stored(&mut site);
     site.until_printed(LAPTOP, "spine upgrade finalize", &format!("rules {RULES_KNOWN} are in force"));
