@@ -134,7 +134,8 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
             read::<ServiceDefaults>(fields)?.check().map_err(Error::Invalid)?;
         }
         ConfigKind::ProxyDefaults => {
-            let protocol = match fields.get("Config").map(|config| &config[settings::PROTOCOL]) {
+            let defaults: settings::ProxyDefaults = read(fields)?;
+            let protocol = match defaults.config.get(settings::PROTOCOL) {
                 None | Some(Value::Null) => "",
                 Some(Value::String(protocol)) => protocol,
                 Some(_) => return Err(Error::malformed("Config.protocol", NOT_A_TEXT)),

@@ -107,6 +107,8 @@ fn a_list_in_place_of_an_object_or_a_protocol_is_refused() {
     let defaults = |protocol| entry("proxy-defaults", json!({"Config": {"protocol": protocol}}));
     assert!(defaults(json!("http")).is_ok());
     assert!(defaults(json!(["http"])).is_err());
+    assert!(entry("proxy-defaults", json!({"Config": "http"})).is_err());
+    assert!(entry("proxy-defaults", json!({"Config": null})).is_ok());
 }
 
 #[test]
