@@ -134,8 +134,10 @@ fn must_restore(release: &Release, archive: &Path) {
     site.servers[0].await_ready();
     // The server is a new one, so its node has another id.
     let (http, path) = (site.servers[0].http, "catalog/service/first");
-    let [former, new] =
-        [&answers[path], &send(http, Method::GET, path, &Value::Null)].map(|it| it[0]["ID"].to_string());
+    let id = || send(http, Method::GET, path, &Value::Null)[0]["ID"].to_string();
+    let former = answers[path][0]["ID"].to_string();
+    wait::until_true("the server has registered its node", SOON, || id() != former);
+    let new = id();
     must_answer(http, &serde_json::from_str(&json!(answers).to_string().replace(&former, &new)).unwrap());
 }
 
