@@ -449,10 +449,11 @@ impl Registry for NodeRegistry {
         let began = self.clock.monotonic();
         let result = async {
             self.check_lowering(&command)?;
-            // Another server wouldn't accept an invalid command either. But this one's state may be outdated.
-            cut_off::admit(self, cx)
-                .await
-                .or_else(|error| command.check_sent().map_err(Error::from).and(Err(error)))?;
+            if let Err(cut_off) = cut_off::admit(self, cx).await {
+                // Another server wouldn't accept an invalid command either. But this one's state may be outdated.
+                command.check_sent()?;
+                return Err(cut_off);
+            }
             // The leader checks the command again. Here an invalid one costs no call, and needs no leader.
             self.hub.newest().check_proposal(&command)?;
             self.prepare(cx).await;

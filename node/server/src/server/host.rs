@@ -161,8 +161,6 @@ impl spine_native::Host for Host {
             longest_pause_ms: millis(self.metrics.longest_pause()),
             // They depend on the rights of the caller, so the API adds them.
             findings: Vec::new(),
-            short_sessions: Vec::new(),
-            short_sessions_total: 0,
             name: status.name.to_string(),
             id: status.node_id,
             cluster_id: status.cluster_id.to_string(),
