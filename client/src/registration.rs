@@ -190,7 +190,7 @@ impl Registration {
     }
 
     /// Gives an instance without checks a lease of this length, once its registration is repeated regularly.
-    /// Zero means none. Default: the server's `--default-service-ttl`.
+    /// Zero means none. Default: three repeats at even gaps count as a heartbeat (`--default-service-ttl`).
     pub fn heartbeat(mut self, ttl: Duration) -> Self {
         self.heartbeat_ms = Some(millis(ttl));
         self

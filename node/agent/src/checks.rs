@@ -208,7 +208,7 @@ impl Runner {
         let began = Instant::now();
         match script {
             Some(script) => (began, script::run(script).await),
-            None => (began, run_check(&*self.prober, row, &row.node).await),
+            None => (began, run_check(&*self.prober, row).await),
         }
     }
 }

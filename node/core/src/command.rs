@@ -298,8 +298,8 @@ pub struct Register {
     pub checks: Vec<CheckDefinition>,
     /// Treatment of checks that exist already.
     pub existing: ExistingChecks,
-    /// Time to live of a registration without checks that the client repeats as a heartbeat
-    /// (`--default-service-ttl`).
+    /// Time to live of a registration without checks that the client repeats as a heartbeat: the server's
+    /// `--default-service-ttl`, or a [stated](ServiceDetails::has_stated_heartbeat) one.
     pub heartbeat: Option<Ttl>,
 }
 
@@ -563,6 +563,8 @@ pub enum Target {
     Instance(InstanceId),
     /// Check.
     Check(CheckId),
+    /// Instance on the named node, if its heartbeat has [lapsed](crate::LapsedHeartbeat). Since level 11.
+    LapsedInstance(InstanceId),
 }
 
 /// Nodes on which a request by id looks for a row.

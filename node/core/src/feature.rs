@@ -13,6 +13,14 @@ pub enum Feature {
     RemoteChecksAvoidLoopback,
     /// New credentials are accepted although a wrong clock has dropped those that expire later.
     FutureFloorsEnd,
+    /// A host that wasn't heard since a restore counts for no hold.
+    RestoredHostsAreNotHeld,
+    /// Watchers are woken when a silent host loses a lock.
+    LostLocksOfSilentHosts,
+    /// The instances at a server's own address leave the lookups when its machine is silent.
+    ServerMachinesAreHosts,
+    /// Repeated registrations are a heartbeat only at even gaps, and an instance outlasts them while its port is open.
+    InferredHeartbeats,
 }
 
 impl Feature {
@@ -22,7 +30,13 @@ impl Feature {
     /// First feature level that has this feature. It never changes after a release.
     pub const fn level(self) -> u32 {
         match self {
-            Self::PublicDiscovery | Self::RemoteChecksAvoidLoopback | Self::FutureFloorsEnd => 11,
+            Self::PublicDiscovery
+            | Self::RemoteChecksAvoidLoopback
+            | Self::FutureFloorsEnd
+            | Self::RestoredHostsAreNotHeld
+            | Self::LostLocksOfSilentHosts
+            | Self::ServerMachinesAreHosts
+            | Self::InferredHeartbeats => 11,
         }
     }
 }

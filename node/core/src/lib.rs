@@ -131,7 +131,7 @@ pub use self::{
     query::*,
     rules::{RULES_KNOWN, RULES_MIN},
     secret::{DataKey, Secret, SecretVersion},
-    state::{Batch, ExtensionBatch, ExtensionCursor, Hold, State, StateMemory},
+    state::{Batch, ExtensionBatch, ExtensionCursor, Hold, LapsedHeartbeat, State, StateMemory},
     stored::{ConfigEntry, ConfigKind, DiscoveryChain, PreparedQuery, StoredDone, StoredItem, StoredRow},
     time::{Time, Ttl, WallTime, span},
     timeline::{CountSeries, InstanceCounts},

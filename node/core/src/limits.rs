@@ -55,6 +55,9 @@ pub const HOST_TIMED_TTL_MIN: Ttl = Ttl::seconds(10);
 pub const HOST_TIMING_WINDOW_MAX: Ttl = Ttl::seconds(15);
 /// Time in which an agent notices that its server is silent or cut off, and reaches another one.
 pub const HOST_MOVE_TIME: Ttl = Ttl::seconds(5);
+/// Time for which the instances on a server's machine may be presumed to live while nobody can check them. It is the
+/// default lease of a host.
+pub const SERVER_MACHINE_LOST_AFTER: Ttl = Ttl::seconds(30);
 /// Time after its first extension for which an overload extends the lease of a host that isn't heard.
 pub const HOST_EXTENSIONS_FOR: Ttl = Ttl::seconds(180);
 /// Greatest number of problems that the lease of a host shows. Further ones are only counted.

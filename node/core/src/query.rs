@@ -380,7 +380,7 @@ pub struct Endpoint {
     pub instance: Arc<Instance>,
     /// Checks of the instance, then those of the node.
     pub checks: Vec<Arc<Check>>,
-    /// True if a critical check is shown as passing, because a mass failure is held.
+    /// True if a critical check is shown as passing, because the instance is only silent, and its service needs it.
     pub held: bool,
 }
 
@@ -417,7 +417,8 @@ impl Endpoint {
     pub(crate) fn of(state: &State, instance: &Arc<Instance>) -> Self {
         let node = state.catalog().node(&instance.node).expect("an instance's node has a row");
         let own = state.health().of(&instance.node, Some(&instance.service.id));
-        let checks = own.chain(state.health().of(&instance.node, None)).cloned().collect();
+        let of_node = state.health().of(&instance.node, None).filter(|check| state.concerns(check, instance));
+        let checks = own.chain(of_node).cloned().collect();
         Self { node: node.clone(), instance: instance.clone(), checks, held: false }
     }
 }

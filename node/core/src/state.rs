@@ -17,6 +17,7 @@ pub mod etcd_import;
 mod expire;
 mod extension;
 mod governance;
+mod heartbeat;
 mod hold;
 mod host_contact;
 mod host_timing;
@@ -41,9 +42,11 @@ mod report;
 pub mod restore_plan;
 mod rows;
 mod secret;
+mod server_machine;
 mod session;
 mod settings;
 mod sidecar;
+mod silence;
 mod skip;
 mod stored;
 mod tables;
@@ -61,12 +64,18 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     extension::{ExtensionBatch, ExtensionCursor},
+    heartbeat::LapsedHeartbeat,
     hold::Hold,
     memory::StateMemory,
 };
 use self::{
-    host_timing::TimingMark, lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays,
-    session::Recalled, settings::ClusterSettings,
+    heartbeat::{Heartbeat, HeartbeatMark},
+    host_timing::TimingMark,
+    lost_locks::LockHosts,
+    one_instance::Origin,
+    removal::RemovalDelays,
+    session::Recalled,
+    settings::ClusterSettings,
 };
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
@@ -90,7 +99,7 @@ use crate::{
     secret::Secrets,
     stored::Stored,
     table::Table,
-    time::{Time, Ttl, WallTime},
+    time::{Time, WallTime},
     timeline::Timeline,
     touched::Touched,
     tree::Stamped,
@@ -115,6 +124,7 @@ pub struct State {
     removal_delays: RemovalDelays,
     leases: Leases,
     heartbeats: Table<InstanceKey, Heartbeat>,
+    heartbeat_marks: Table<InstanceKey, HeartbeatMark>,
     timing_marks: Table<(NodeName, HostRowId), TimingMark>,
     origins: Table<InstanceKey, Origin>,
     deadlines: Deadlines,
@@ -134,23 +144,6 @@ pub struct State {
     outputs_changed: u64,
     /// Not replicated. See [`crate::timeline`].
     timeline: Timeline,
-}
-
-/// Heartbeat of a registration without checks: the client repeats the registration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Heartbeat {
-    /// Time of the last repeat that counted.
-    last: Time,
-    /// Number of consecutive repeats that came neither too early nor too late.
-    repeats: u32,
-    /// Time after the last repeat at which the instance is removed, once the heartbeat is established.
-    ttl: Ttl,
-}
-
-impl Stamped for Heartbeat {
-    fn index(&self) -> Index {
-        Index(0)
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -191,6 +184,7 @@ impl Default for State {
             removal_delays: RemovalDelays::default(),
             leases: Leases::default(),
             heartbeats: Table::default(),
+            heartbeat_marks: Table::default(),
             timing_marks: Table::default(),
             origins: Table::default(),
             deadlines: Deadlines::default(),

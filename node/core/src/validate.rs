@@ -54,7 +54,7 @@ impl Command {
                 node.check()?;
                 match target {
                     Target::Node => Ok(()),
-                    Target::Instance(id) => Ok(id.check()?),
+                    Target::Instance(id) | Target::LapsedInstance(id) => Ok(id.check()?),
                     Target::Check(id) => Ok(id.check()?),
                 }
             }

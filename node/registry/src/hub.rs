@@ -47,8 +47,6 @@ pub struct Hub {
     publisher: crate::feed::PublisherSlot,
     #[cfg(feature = "dialects")]
     workers: crate::workers::Workers,
-    #[cfg(feature = "dialects")]
-    repeats: crate::overview::Repeats,
 }
 
 /// Tickets by topic. A ticket has an entry for each topic of its interest.
@@ -138,8 +136,6 @@ impl Hub {
         let workload = Workload::default();
         Self {
             #[cfg(feature = "dialects")]
-            repeats: crate::overview::Repeats::default(),
-            #[cfg(feature = "dialects")]
             workers: crate::workers::Workers::new(&workload),
             newest: RwLock::new(Some(Arc::new(state))),
             waiters: Mutex::default(),
@@ -188,12 +184,6 @@ impl Hub {
     /// Newest published state.
     pub fn newest(&self) -> Arc<State> {
         self.newest.read().clone().expect(STATE_LOST)
-    }
-
-    /// Registrations that were repeated here as heartbeats, and would never expire.
-    #[cfg(feature = "dialects")]
-    pub(crate) fn repeats(&self) -> &crate::overview::Repeats {
-        &self.repeats
     }
 
     /// Publishes a state. The waiters whose interest the events touch are woken when the returned value is

@@ -129,8 +129,6 @@ pub const PREVIEW_WORK_MAX: u64 = 20 * spine_core::limits::COMMAND_WORK_MAX;
 pub const EFFECTS_NAMED_MAX: usize = 10;
 /// Calls in the mesh, and changed tokens, that a preview examines. It says so if there are more.
 pub const EFFECTS_EXAMINED_MAX: usize = 1_000;
-/// Instances whose repeated registrations a server remembers, if they have nothing that would end them.
-pub const UNEXPIRING_INSTANCES_MAX: usize = 1_000;
 
 /// Readers that a server notes because the next mode of its cluster will refuse them.
 pub(crate) const FUTURE_REFUSALS_MAX: usize = 100;

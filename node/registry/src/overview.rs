@@ -4,7 +4,6 @@
 
 mod clients;
 mod links;
-mod repeats;
 mod servers;
 mod unfinished;
 mod upkeep;
@@ -20,7 +19,6 @@ use tokio::time::timeout;
 
 pub use self::{
     clients::{busiest_clients, clients},
-    repeats::Repeats,
     unfinished::unfinished,
     upkeep::{Backups, Certificate, MESH_ROOT_WARN, Upkeep},
 };
@@ -137,7 +135,7 @@ pub fn of(
         upkeep::SUBJECTS.map(|subject| Finding::new(subject, None, NEEDS_RIGHT)).into()
     };
     upkeep.splice(..0, full_state(view, registry));
-    upkeep.extend(unfinished(view, registry));
+    upkeep.extend(unfinished(view));
     let outages = outages::all(view, &status.datacenter, &failures.summaries, OUTAGE_INSTANCES_MAX);
     if outages.unexamined > 0 {
         let text = format!("unknown whether callers reach {} services", outages.unexamined);

@@ -1,7 +1,8 @@
 //! Registration of an agent's service with its sidecar, for Consul's API and for a server's definition files.
 
 use spine_core::{
-    ExistingChecks, InstanceKey, NodeName, PlanSidecar, Registration, Rejection, Scope, SidecarSource, Ttl,
+    Command, ExistingChecks, Feature, InstanceKey, NodeName, PartialRegistration, PlanSidecar, Registration,
+    Rejection, Scope, SidecarSource, Ttl, UnstatedFields,
 };
 use spine_model::catalog::{AgentService, InvalidDefinition, Sidecar};
 
@@ -26,6 +27,33 @@ pub struct Agent<'a> {
     pub heartbeat: Option<Ttl>,
 }
 
+/// Time to live of the heartbeats that a server infers from repeated registrations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ServiceTtl {
+    /// [`ServiceTtl::DEFAULT`].
+    #[default]
+    Default,
+    /// An operator's choice.
+    Given(Ttl),
+    /// Repeats are no heartbeat.
+    Off,
+}
+
+impl ServiceTtl {
+    /// Time to live by default.
+    pub const DEFAULT: Ttl = Ttl::seconds(30);
+
+    /// Time to live in a cluster at this feature level. The default waits for the level that tries an instance's port
+    /// before it removes the instance.
+    pub fn at(self, level: u32) -> Option<Ttl> {
+        match self {
+            Self::Default => (level >= Feature::InferredHeartbeats.level()).then_some(Self::DEFAULT),
+            Self::Given(ttl) => Some(ttl),
+            Self::Off => None,
+        }
+    }
+}
+
 /// Result of an accepted registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Registered {
@@ -36,6 +64,17 @@ pub enum Registered {
 }
 
 impl Agent<'_> {
+    /// Gives a service without an id one of its own, if two machines keep replacing each other under its name.
+    pub fn tell_apart(&self, registry: &dyn Registry, service: &mut AgentService) {
+        if self.heartbeat.is_some()
+            && self.scope == Scope::Servers
+            && service.checks.is_empty()
+            && let Some(id) = registry.hub().newest().own_id(&self.node, &service.service)
+        {
+            service.service.id = id;
+        }
+    }
+
     /// Registers a service, and then its sidecar.
     pub async fn register(
         &self,
@@ -45,7 +84,15 @@ impl Agent<'_> {
         sidecar: Option<Sidecar>,
     ) -> Result<Registered, Error> {
         let instance = InstanceKey { node: self.node.clone(), id: service.service.id.clone() };
-        let command = self.registration(service)?.into_command(registry.rules());
+        let registration = self.registration(service)?;
+        // A host's agent keeps the maintenance of its services itself.
+        let command = if self.existing == ExistingChecks::Replace && self.scope == Scope::Servers {
+            let mut unstated = UnstatedFields::default();
+            unstated.maintenance = true;
+            Command::PartialRegistration(PartialRegistration::new(registration, unstated).into())
+        } else {
+            registration.into_command(registry.rules())
+        };
         let Some(Sidecar { service, is_empty }) = sidecar else {
             registry.propose(cx, command).await?.result?;
             return Ok(Registered::Whole);

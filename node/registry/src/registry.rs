@@ -68,12 +68,6 @@ pub trait Registry: Send + Sync + 'static {
         self.hub().workers()
     }
 
-    /// Registrations that were repeated at this server as heartbeats, and would never expire.
-    #[cfg(feature = "dialects")]
-    fn repeats(&self) -> &crate::overview::Repeats {
-        self.hub().repeats()
-    }
-
     /// Access control of this server. A [`View`](crate::View) restricts its answers with it.
     fn access(&self) -> &Arc<AccessControl>;
 

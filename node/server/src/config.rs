@@ -32,6 +32,7 @@ use std::{
 
 use spine_core::{Command, NodeName, Ttl};
 use spine_registry::memory::MemoryLimit;
+use spine_registry::registration::ServiceTtl;
 pub use spine_replica::Malformed;
 use spine_replica::{
     World,
@@ -83,9 +84,6 @@ pub mod defaults {
     pub(crate) const DNS_DOMAINS: [&str; 2] = ["consul", "spine"];
     /// Consul's port for servers.
     pub const PEER_PORT: u16 = 8300;
-    /// Time to live, in `dev`, of a registration that its service repeats. A service that registers every 10
-    /// s may miss two turns, and one that has stopped disappears within 40 s.
-    pub(crate) const DEV_SERVICE_TTL: Duration = Duration::from_secs(30);
     /// Shortest allowed age limit of the keys' history. A watcher that loses its connection comes back within
     /// this time.
     pub(crate) const HISTORY_AGE_MIN: Duration = Duration::from_mins(1);
@@ -153,7 +151,7 @@ pub struct Config {
     /// Member that this server replaces when it joins.
     pub replace: Option<NodeName>,
     /// Time to live of registrations without checks that their services repeat. `None`: they stay.
-    pub default_service_ttl: Option<Ttl>,
+    pub default_service_ttl: ServiceTtl,
     /// History of the keys that this server keeps while it leads.
     pub history: HistoryKept,
     /// Limits up to which it keeps more for clients of etcd's API.
@@ -357,7 +355,7 @@ impl Config {
             founders,
             join,
             replace,
-            default_service_ttl: service_ttl(mode, options.default_service_ttl)?,
+            default_service_ttl: service_ttl(options.default_service_ttl)?,
             history,
             history_ceiling,
             rules_hold: rules_hold(options.rules_hold),
@@ -625,18 +623,15 @@ fn check_reachable(peer: &Endpoint, join: &[HostPort]) -> Result<(), ConfigError
     }
 }
 
-fn service_ttl(mode: Mode, given: Option<OrOff<Span>>) -> Result<Option<Ttl>, ConfigError> {
-    let ttl = match (mode, given) {
-        (_, Some(given)) => given.on().map(|Span(ttl)| ttl),
-        (Mode::Dev, None) => Some(defaults::DEV_SERVICE_TTL),
-        (Mode::Serve, None) => None,
-    };
-    match ttl {
-        // Renewals are at least 2 s apart, so a shorter time to live would always expire.
-        Some(ttl) if ttl < Duration::from_secs(2) => {
+fn service_ttl(given: Option<OrOff<Span>>) -> Result<ServiceTtl, ConfigError> {
+    match given.map(OrOff::on) {
+        None => Ok(ServiceTtl::Default),
+        Some(None) => Ok(ServiceTtl::Off),
+        // With less, the delays of requests would decide whether repeats are even.
+        Some(Some(Span(ttl))) if ttl < Duration::from_secs(2) => {
             Err(invalid("--default-service-ttl", format!("{ttl:?} is too short; the least is 2s")))
         }
-        ttl => Ok(ttl.map(Ttl::from)),
+        Some(Some(Span(ttl))) => Ok(ServiceTtl::Given(ttl.into())),
     }
 }
 

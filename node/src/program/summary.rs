@@ -46,13 +46,6 @@ pub(super) fn print(config: &Config, server: &Server) {
 
 /// Prints only the settings, which the servers of a development cluster share.
 pub(super) fn print_settings(config: &Config, server: &Server) {
-    match config.default_service_ttl {
-        Some(ttl) => println!(
-            "  services         one that repeats its registration, without checks, is removed {ttl} after the last repeat \
-             (--default-service-ttl)"
-        ),
-        None => println!("  services         stay until they are deregistered (--default-service-ttl off)"),
-    }
     let governed = server.governance();
     println!("  governance       {}", described(&governed));
     let https = config.https.as_ref().map(|https| &https.endpoint);

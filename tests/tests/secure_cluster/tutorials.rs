@@ -53,8 +53,7 @@ fn both(test: &str, mode: &str) {
 
 fn site(mode: &str, session: &ReaderSession) -> Site {
     namespace::hosts(&["sys"], session.place());
-    // `spine dev` has this option by default: "A stopped heartbeat removes the listing."
-    let mut site = Site::with_servers(mode, "--default-service-ttl 30s");
+    let mut site = Site::with_servers(mode, "");
     let services = SERVICES.map(|name| format!("--write service:{name}")).join(" ");
     let grant = site.grant(&format!("{services} --write key:services/ --read 'node:*'"));
     let invitation = site.invite(LAPTOP, "host", "");

@@ -230,7 +230,7 @@ impl Offers {
             row: Row::Service(service.id.clone()),
             with: checks.iter().map(|check| Row::Check(check.definition.id.clone())).collect(),
             reason,
-            request: StepRequest::Put(content.registration(checks)),
+            request: StepRequest::Put(content.registration(checks).without_heartbeats()),
             source: Some(offer.source.clone()),
         })
     }

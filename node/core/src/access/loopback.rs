@@ -25,7 +25,7 @@ use crate::{
 /// # Errors
 /// [`Rejection::Invalid`], with the remedy.
 pub fn check_loopback_targets(command: &Command, peer: Option<&str>, state: &State) -> Result<(), Rejection> {
-    if !checks(command).any(is_of_loopback) || !is_restricted(peer, state) {
+    if !checks(command).any(CheckDefinition::probes_loopback) || !is_restricted(peer, state) {
         return Ok(());
     }
     let check = |registration: &Registration| check_registration(registration, state);
@@ -82,12 +82,19 @@ pub fn names_loopback(target: &str) -> bool {
     })
 }
 
+impl CheckDefinition {
+    /// True for a probe whose target is on the machine that runs it.
+    pub(crate) fn probes_loopback(&self) -> bool {
+        target(self).is_some_and(names_loopback)
+    }
+}
+
 /// True if rights are enforced, and the client isn't on the machine of a server. One without an IP address uses a
 /// Unix socket, or is part of the server.
 fn is_restricted(peer: Option<&str>, state: &State) -> bool {
     let Some(peer) = peer.and_then(|peer| peer.parse::<SocketAddr>().ok()) else { return false };
     let ip = peer.ip().to_canonical();
-    // Any server may run the check, so it doesn't matter which one the client shares a machine with.
+    // The servers trust each other's machines, so it doesn't matter which one the client shares.
     let is_of_server =
         |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().to_canonical() == ip);
     state.governance().settings().content.is_enforced()
@@ -101,7 +108,7 @@ fn check_registration(registration: &Registration, state: &State) -> Result<(), 
         let stored = state.health().check(&CheckKey { node: register.node.clone(), id: check.id.clone() });
         stored.is_some_and(|stored| stored.definition.kind == check.kind && !stored.details.on_host)
     };
-    let mut local = register.checks.iter().filter(|check| is_of_loopback(check));
+    let mut local = register.checks.iter().filter(|check| check.probes_loopback());
     match local.find(|check| !registration.check_details(&check.id).on_host && !is_stored(check)) {
         None => Ok(()),
         Some(check) => Err(Rejection::invalid(format!(
@@ -139,10 +146,6 @@ fn mark(details: &mut CheckDetails) {
 /// True for a probe that gets the mark. One that names the loopback interface is refused, or was accepted before.
 fn is_marked(check: &CheckDefinition) -> bool {
     target(check).is_some_and(|target| !names_loopback(target))
-}
-
-fn is_of_loopback(check: &CheckDefinition) -> bool {
-    target(check).is_some_and(names_loopback)
 }
 
 /// Checks that a command registers.

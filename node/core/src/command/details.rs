@@ -35,6 +35,9 @@ tagged_fields! {
         /// True if a definition file of a server has registered the instance. It stays until the instance is
         /// removed, because the file outlasts the registrations of clients. No API shows it. Since level 9.
         is_from_server_file: bool => FromServerFile,
+        /// True if the client has asked for the [heartbeat](Register::heartbeat) of its registration. No API shows it.
+        /// Since level 11.
+        has_stated_heartbeat: bool => StatedHeartbeat,
     }
 }
 
@@ -83,7 +86,8 @@ impl NodeDetails {
 impl ServiceDetails {
     /// All fields. Unlike a pattern in another crate, this stops compiling when a field is added.
     pub fn fields(&self) -> (&[ServicePort], &Locality, Option<&Proxy>, bool) {
-        let Self { ports, locality, proxy, is_mesh_native, is_from_server_file: _ } = self;
+        let Self { ports, locality, proxy, is_mesh_native, is_from_server_file: _, has_stated_heartbeat: _ } =
+            self;
         (ports, locality, proxy.as_deref(), *is_mesh_native)
     }
 
@@ -159,6 +163,7 @@ impl Registration {
 
     /// Command for this registration, without the details that the feature level lacks.
     pub fn into_command(mut self, level: u32) -> Command {
+        self.service.has_stated_heartbeat &= level >= Feature::InferredHeartbeats.level();
         for details in self.checks.values_mut() {
             details.is_remote &= level >= Feature::RemoteChecksAvoidLoopback.level();
         }
@@ -171,7 +176,12 @@ impl Registration {
 
     /// Feature that a detail of the registration needs.
     pub(super) fn feature(&self) -> Option<Feature> {
-        self.checks.values().any(|details| details.is_remote).then_some(Feature::RemoteChecksAvoidLoopback)
+        let remote = self
+            .checks
+            .values()
+            .any(|details| details.is_remote)
+            .then_some(Feature::RemoteChecksAvoidLoopback);
+        remote.or(self.service.has_stated_heartbeat.then_some(Feature::InferredHeartbeats))
     }
 
     /// Hash that recognizes a repeated registration. It doesn't depend on the command that carries the

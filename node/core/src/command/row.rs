@@ -1,6 +1,8 @@
 //! Table of commands: one row for each command, with its properties.
 
-use super::{CheckUpdate, Command, HostTiming, PartialRegistration, Register, Registration};
+use super::{
+    CheckUpdate, Command, Deregister, HostTiming, PartialRegistration, Register, Registration, Target,
+};
 use crate::{etcd::EtcdUpdate, feature::Feature};
 
 /// Row of the table of commands.
@@ -101,6 +103,10 @@ impl Command {
     pub(crate) fn feature(&self) -> Option<Feature> {
         match self.unmarked() {
             Self::Registration(registration) => registration.feature(),
+            Self::PartialRegistration(partial) => partial.registration.feature(),
+            Self::Deregister(Deregister { target: Target::LapsedInstance(_), .. }) => {
+                Some(Feature::InferredHeartbeats)
+            }
             Self::CatalogTxn(txn) => txn.feature(),
             Self::Governance(update) => update.change.feature(),
             _ => None,

@@ -38,6 +38,8 @@ pub const TTL_EXPIRED: &str = "TTL expired";
 pub const NO_RESPONSE: &str = "No response";
 /// Id of the check that takes a silent host out of lookups before its lease ends.
 pub const HOST_CONTACT: &str = "_host_contact";
+/// Notes of that check while nothing but silence speaks against the host. They are stored, so they never change.
+pub(crate) const SILENT_MACHINE_NOTES: &str = "It is removed when a server hears the machine.";
 
 /// Output of a TTL check that got no further report after one with the output `last`.
 pub fn expired_output(last: &str) -> String {
@@ -159,6 +161,8 @@ pub struct Health {
     failing: Tree<(NodeName, Option<InstanceId>, Status, CheckId), ()>,
     /// Alias checks, by the node and the instance whose health they copy.
     aliases: Tree<(NodeName, Option<InstanceId>, CheckKey), ()>,
+    /// Hosts that have left the lookups by the silence of their machines, and whose leases still run.
+    silent_hosts: Tree<NodeName, ()>,
     /// Number of checks that may have secrets.
     with_secrets: usize,
 }
@@ -167,6 +171,15 @@ impl Health {
     /// True if any check may have secrets.
     pub fn may_have_secrets(&self) -> bool {
         self.with_secrets > 0
+    }
+
+    /// True if a host has left the lookups by the silence of its machine, and its lease still runs.
+    pub(crate) fn is_silent_host(&self, node: &NodeName) -> bool {
+        self.silent_hosts.get(node).is_some()
+    }
+
+    pub(crate) fn has_silent_hosts(&self) -> bool {
+        !self.silent_hosts.is_empty()
     }
 
     /// Finds a check.

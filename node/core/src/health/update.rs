@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Check, Health};
+use super::{Check, HOST_CONTACT, Health, SILENT_MACHINE_NOTES};
 use crate::{
     command::{CheckDefinition, CheckDetails, ExistingChecks, Status},
     event::{Change, Delta},
@@ -53,6 +53,20 @@ impl Health {
         replace(&mut self.aliases, before.and_then(alias_entry), after.and_then(alias_entry));
         self.with_secrets += usize::from(after.is_some_and(Check::may_have_secrets));
         self.with_secrets -= usize::from(before.is_some_and(Check::may_have_secrets));
+        let is_of_host =
+            |check: &&Check| check.is_host_lease() || check.definition.id.as_str() == HOST_CONTACT;
+        if let Some(check) = before.iter().chain(&after).copied().find(is_of_host) {
+            self.reindex_silence(&check.node);
+        }
+    }
+
+    fn reindex_silence(&mut self, node: &NodeName) {
+        let critical = || self.of(node, None).filter(|check| check.status == Status::Critical);
+        let is_silent = critical().any(|check| {
+            check.definition.id.as_str() == HOST_CONTACT && *check.definition.notes == *SILENT_MACHINE_NOTES
+        }) && !critical().any(|check| check.is_host_lease());
+        let before = self.is_silent_host(node).then(|| node.clone());
+        replace(&mut self.silent_hosts, before, is_silent.then(|| node.clone()));
     }
 
     /// Row that results from registering a definition over the existing row. `None` if nothing changes.

@@ -356,8 +356,9 @@ impl ExecutePreparedQuery {
         if state.instances_of(&service).any(|instance| finds(&Endpoint::of(state, instance))) {
             return (None, 0);
         }
-        let has_held =
-            || state.hold().is_some() && ServiceHealth(service.clone()).ask(state).value.iter().any(finds);
+        let has_held = || {
+            state.has_silent_instances() && ServiceHealth(service.clone()).ask(state).value.iter().any(finds)
+        };
         first_link(&|row| !row.held && finds(row))
             .or_else(|| if has_held() { None } else { first_link(&finds) })
             .unwrap_or((None, links.len()))

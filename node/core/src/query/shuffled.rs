@@ -123,7 +123,7 @@ impl State {
         instances: impl Iterator<Item = &'a Arc<Instance>>,
     ) -> Vec<Endpoint> {
         let endpoints: Vec<_> = instances.map(|instance| Endpoint::of(self, instance)).collect();
-        if self.hold().is_none() || !endpoints.iter().any(|endpoint| self.has_held_check(endpoint)) {
+        if !self.has_silent_instances() || !endpoints.iter().any(|endpoint| self.has_held_check(endpoint)) {
             return endpoints;
         }
         // The health of all the others decides whether a suspect is shown as passing.

@@ -208,7 +208,7 @@ impl Query for EndpointsOn {
         let mut held = BTreeMap::new();
         let endpoint = |instance| {
             let endpoint = Endpoint::of(state, instance);
-            if state.hold().is_none() || !state.has_held_check(&endpoint) {
+            if !state.has_silent_instances() || !state.has_held_check(&endpoint) {
                 return endpoint;
             }
             let service = held.entry(instance.service.name.folded());
@@ -225,7 +225,8 @@ impl Query for EndpointsOn {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        state.hold().is_some() || has_many_rows(self.0.iter().flat_map(|node| state.catalog().on_node(node)))
+        state.has_silent_instances()
+            || has_many_rows(self.0.iter().flat_map(|node| state.catalog().on_node(node)))
     }
 
     fn restrict(&self, endpoints: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -251,13 +252,15 @@ fn summaries(state: &State, page: &ServicesAfter) -> Vec<ServiceSummary> {
     let instances: usize = services.values().map(ServiceSummary::instances).sum();
     // A short page mustn't cost as much as the failures of all other services.
     let is_short = instances * CHECKS_PER_ENDPOINT < state.health().failing_count();
-    if !is_short {
+    // The silence of a server's machine concerns only some instances of its node.
+    let asks_each = is_short || state.has_silent_server();
+    if !asks_each {
         count_failures(state, &mut services);
     }
-    let is_held = state.hold().is_some();
+    let is_held = state.has_silent_instances();
     let exact = |(name, summary): (ServiceName, ServiceSummary)| {
         let may_be_held = is_held && summary.count(Status::Critical) * 2 > summary.instances();
-        if is_short || may_be_held { ServiceSummary::of(&endpoints(state, &name)) } else { Some(summary) }
+        if asks_each || may_be_held { ServiceSummary::of(&endpoints(state, &name)) } else { Some(summary) }
     };
     services.into_iter().filter_map(exact).collect()
 }

@@ -36,6 +36,9 @@ impl State {
                 }
                 None => false,
             },
+            Target::LapsedInstance(id) => {
+                self.remove_lapsed_instance(w, &InstanceKey { node: node.clone(), id: id.clone() })
+            }
             Target::Check(id) => match self.locate_check(node, id, *scope)? {
                 Some(key) if self.is_members_own_row(&CatalogKey::Check(key.clone())) => true,
                 Some(key) => {

@@ -48,15 +48,7 @@ impl State {
             }
             DeadlineKey::CheckTtl(check) => self.expire_ttl_check(w, at, &check),
             DeadlineKey::Critical(check) => self.deregister_critical(w, &check),
-            DeadlineKey::Heartbeat(instance) if self.is_held_with_host(&instance) => {
-                let row = self.heartbeats.get(&instance).expect("a heartbeat's deadline is removed with it");
-                let at = w.time.after(row.ttl);
-                self.deadlines.set(DeadlineKey::Heartbeat(instance), at);
-            }
-            DeadlineKey::Heartbeat(instance) => {
-                self.remove_expired_instance(w, &instance);
-                self.remove_node_if_unused(w, &instance.node);
-            }
+            DeadlineKey::Heartbeat(instance) => self.expire_heartbeat(w, instance),
             DeadlineKey::Implicit(check) => {
                 self.remove_check(w, &check);
                 self.remove_node_if_unused(w, &check.node);

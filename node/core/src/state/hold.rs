@@ -1,15 +1,9 @@
 //! Mass failures. If a large part of all instances falls silent at once, the network between the servers and the
 //! services may be broken, and not the services. So the failure is held: the silent instances count as *suspects*.
+//! No suspect is deregistered for being critical, and lookups may [serve](super::silence) them.
 //!
-//! - A service without a healthy instance gets its suspects, shown as passing. Its callers have nothing to lose.
-//! - If more than two thirds of all instances are suspects, the fault is most likely at the servers. Then a service
-//!   gets its suspects as soon as less than half of its instances are left. Before level 10, that holds in any hold.
-//! - No suspect is deregistered for being critical.
-//!
-//! Only [silence](State::is_silence) makes a suspect. A failure that somebody has observed takes effect.
-//!
-//! Sessions, locks and leases end as usual. So a suspect that may have [lost a role](roles) is never shown as
-//! passing. A hold ends when few suspects remain, when an operator releases it, or after a time limit.
+//! Only [silence](State::is_silence) makes a suspect. A failure that somebody has observed takes effect. Sessions, locks
+//! and leases end as usual. A hold ends when few suspects remain, when an operator releases it, or after a time limit.
 //!
 //! Whoever may write one service can make up any number of instances, on any node, and let them fail. So the
 //! failures of one service count for a hold of the whole cluster only up to the number of all other failures.
@@ -17,15 +11,13 @@
 //! [lost host](super::lost_hosts) counts only up to the number of all other failures, so alone it is never
 //! held.
 
-mod roles;
-
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::{
-    command::{CheckKind, Status},
+    command::CheckKind,
     deadline::DeadlineKey,
     event::Change,
     health::{Check, CheckFailure, CheckFailures, NO_RESPONSE},
@@ -33,7 +25,6 @@ use crate::{
     limits,
     mesh::SIDECAR_SUFFIX,
     outcome::Outcome,
-    query::Endpoint,
     replay,
     time::{Time, Ttl},
     writer::Writer,
@@ -63,7 +54,7 @@ enum HoldScope {
     Service(ServiceName),
 }
 
-/// Rule for the services that get their suspects.
+/// Rule for the services that get their silent instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServingRule {
     WithoutHealthyInstance,
@@ -332,20 +323,6 @@ impl State {
             && service.is_none_or(|service| self.check_failures.services.get(instance) == Some(&service.name))
     }
 
-    /// True if the hold covers a check of an instance or of its node.
-    fn is_held_check(&self, check: &Check, instance: &InstanceKey) -> bool {
-        self.is_suspect(&check.key()) || self.is_held_with_host(instance) && self.is_silenced(check)
-    }
-
-    /// True if [`apply_hold`](Self::apply_hold) may show a check of this instance as passing.
-    pub(crate) fn has_held_check(&self, endpoint: &Endpoint) -> bool {
-        let instance = endpoint.instance.key();
-        endpoint.checks.iter().any(|check| {
-            self.is_held_check(check, &instance)
-                || self.is_held_with_host(&instance) && self.copies_suspect(check)
-        })
-    }
-
     /// True if a check's instance is a suspect, so that it isn't deregistered for being critical.
     pub(super) fn is_suspect(&self, check: &CheckKey) -> bool {
         self.settings.held_since.is_some()
@@ -353,67 +330,6 @@ impl State {
                 Some(service) => self.check_failures.service_of(check) == Some(&service.name),
                 None => self.check_failures.rows.contains(check),
             }
-    }
-
-    /// Applies the hold to the instances of one service: shows suspects as passing if too few instances would
-    /// remain without them.
-    pub(crate) fn apply_hold(&self, endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
-        self.hold_suspects(endpoints, false)
-    }
-
-    /// Applies the hold to the proxies of one service. The sidecar of a suspect counts as one.
-    pub(crate) fn apply_hold_to_proxies(&self, endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
-        self.hold_suspects(endpoints, true)
-    }
-
-    fn hold_suspects(&self, mut endpoints: Vec<Endpoint>, through_aliases: bool) -> Vec<Endpoint> {
-        let Some(rule) = self.serving_rule() else {
-            return endpoints;
-        };
-        let left = endpoints.iter().filter(|endpoint| endpoint.status() != Status::Critical).count();
-        let is_served = match rule {
-            ServingRule::WithoutHealthyInstance => left == 0,
-            ServingRule::WithLessThanHalfLeft => left * 2 < endpoints.len(),
-        };
-        if is_served {
-            let passed_on = self.tags_passed_on(&endpoints);
-            for endpoint in &mut endpoints {
-                if self.may_serve(endpoint, &passed_on) {
-                    self.show_failed_checks_as_passing(endpoint, through_aliases);
-                }
-            }
-        }
-        endpoints
-    }
-
-    /// True for an alias check that is critical only because its instance is a suspect, such as that of a
-    /// sidecar.
-    fn copies_suspect(&self, alias: &Check) -> bool {
-        let (Some(node), Some(id)) = (alias.aliased_node(), &alias.details.alias_service) else {
-            return false;
-        };
-        let checks = self.health.of(node, Some(id)).chain(self.health.of(node, None));
-        let mut critical = checks.filter(|check| check.status == Status::Critical).peekable();
-        let instance = InstanceKey { node: node.clone(), id: id.clone() };
-        critical.peek().is_some() && critical.all(|check| self.is_held_check(check, &instance))
-    }
-
-    /// Shows the failed checks of an instance as passing.
-    fn show_failed_checks_as_passing(&self, endpoint: &mut Endpoint, through_aliases: bool) {
-        let instance = endpoint.instance.key();
-        // The alias checks of a lost host have copied its lease.
-        let through_aliases = through_aliases || self.is_held_with_host(&instance);
-        for check in &mut endpoint.checks {
-            if self.is_held_check(check, &instance) || through_aliases && self.copies_suspect(check) {
-                let output = format!(
-                    "held as passing, because many instances turned critical at once; the check says: {}",
-                    check.output
-                );
-                *check =
-                    Arc::new(Check { status: Status::Passing, output: output.into(), ..Check::clone(check) });
-                endpoint.held = true;
-            }
-        }
     }
 }
 

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! While the check passes, any server that hears the host removes it. So a host that has only changed its server is
-//! never missing.
+//! never missing. While the lease runs, a service without another instance still [gets](super::silence) the host's.
 //!
 //! *Invariant: the check ends no session, and deregisters nothing.*
 
@@ -21,7 +21,7 @@ use crate::{
         Status, Target, Thresholds,
     },
     deadline::DeadlineKey,
-    health::{Check, HOST_CONTACT},
+    health::{Check, HOST_CONTACT, SILENT_MACHINE_NOTES},
     id::{CheckId, CheckKey, LeaseId, NodeName},
     limits::{HOST_MOVE_TIME, HOST_TIMED_TTL_MIN},
     replay,
@@ -34,23 +34,26 @@ const DOUBT_TIME_MIN: Ttl = Ttl::seconds(2);
 
 /// Reason to think that a host is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Doubt {
+pub(super) enum Doubt {
     /// Its machine has stopped acknowledging what a server sends.
     SilentMachine,
     /// One of its locks has expired while its renewal was overdue. It may still announce the role that it has lost.
     ExpiredLock,
+    /// It is a [server's machine](super::server_machine), and has been silent for as long as a host's lease lasts.
+    LostServer,
 }
 
 impl Doubt {
     /// Notes of the check. They store the reason, so they never change.
-    fn notes(self) -> &'static str {
+    pub(super) fn notes(self) -> &'static str {
         match self {
-            Self::SilentMachine => "It is removed when a server hears the machine.",
+            Self::SilentMachine => SILENT_MACHINE_NOTES,
+            Self::LostServer => "It is removed when the server or its machine answers again.",
             Self::ExpiredLock => "It is removed when the agent renews its lease.",
         }
     }
 
-    fn check(self, wait: Ttl, output: &str) -> CheckDefinition {
+    pub(super) fn check(self, wait: Ttl, output: &str) -> CheckDefinition {
         CheckDefinition {
             id: contact_id(),
             name: "Host Contact".into(),
@@ -71,23 +74,15 @@ impl State {
         let node = self.catalog.node_called(host)?.name.clone();
         let is_news = self.has_living_agent(&node) && !self.has_lost_contact(&node);
         let output = format!("The machine doesn't answer the server {server}");
-        let register = Register {
-            node,
-            node_update: None,
-            service: None,
-            checks: vec![Doubt::SilentMachine.check(HOST_MOVE_TIME, &output)],
-            existing: ExistingChecks::Keep,
-            heartbeat: None,
-        };
-        is_news.then(|| Command::Register(Box::new(register)))
+        is_news.then(|| {
+            doubt_report(node, Doubt::SilentMachine.check(HOST_MOVE_TIME, &output), ExistingChecks::Keep)
+        })
     }
 
     /// Command for a server that hears the machine of a host. `None` unless a server has called it silent.
     pub fn heard_machine_report(&self, host: &NodeName) -> Option<Command> {
         let check = self.contact_check(&self.catalog.node_called(host)?.name)?;
-        let removal =
-            Deregister { node: check.node.clone(), target: Target::Check(contact_id()), scope: Scope::Host };
-        (*check.definition.notes == *Doubt::SilentMachine.notes()).then_some(Command::Deregister(removal))
+        (*check.definition.notes == *Doubt::SilentMachine.notes()).then(|| doubt_removal(check))
     }
 
     /// Doubts the host of an expiring lock, if its renewal is overdue.
@@ -184,6 +179,27 @@ impl State {
         let end = self.deadlines.get(&DeadlineKey::CheckTtl(lease.key()))?;
         Some((Time(end.0.saturating_sub(ttl.0)), ttl))
     }
+}
+
+/// Command that stores a doubt.
+pub(super) fn doubt_report(node: NodeName, doubt: CheckDefinition, existing: ExistingChecks) -> Command {
+    let checks = vec![doubt];
+    Command::Register(Box::new(Register {
+        node,
+        node_update: None,
+        service: None,
+        checks,
+        existing,
+        heartbeat: None,
+    }))
+}
+
+pub(super) fn doubt_removal(doubt: &Check) -> Command {
+    Command::Deregister(Deregister {
+        node: doubt.node.clone(),
+        target: Target::Check(contact_id()),
+        scope: Scope::Host,
+    })
 }
 
 fn contact_id() -> CheckId {

@@ -4,7 +4,8 @@
 //! counts as failed. A hold then covers the checks that are critical only because the agent is silent: those two, and
 //! the TTL checks that ran out after its last renewal.
 //!
-//! A host that leaves, shuts down, or reports its lease as critical, counts for nothing.
+//! A host that leaves, shuts down, or reports its lease as critical, counts for nothing. Nor does one that wasn't heard
+//! since a restore: it may have been lost together with the old servers.
 //!
 //! The agent can't report that a held instance has died. So a server may report its checks as critical.
 
@@ -14,6 +15,7 @@ use super::State;
 use crate::{
     command::{Assignment, CheckKind, CheckUpdate, Status, UpdateSource},
     event::{Change, Event},
+    feature::Feature,
     health::{Check, TTL_EXPIRED},
     id::{InstanceKey, NodeName},
     replay,
@@ -25,6 +27,9 @@ impl State {
     /// Records that a host has left the lookups by its silence. Begins a hold if this makes a mass failure.
     pub(super) fn record_lost_host(&mut self, w: &mut Writer, node: &NodeName) {
         if !self.had(replay::LOST_HOSTS_ARE_HELD) || self.hold_limit() == Ttl(0) {
+            return;
+        }
+        if self.has(Feature::RestoredHostsAreNotHeld) && self.is_unheard_since_restore(node) {
             return;
         }
         self.drop_old_failures(w);
@@ -55,6 +60,11 @@ impl State {
             self.narrow_hold(w);
         }
         self.widen_hold(w);
+    }
+
+    /// True if the lease of a host comes from a snapshot, and its agent hasn't registered since.
+    pub(super) fn is_unheard_since_restore(&self, node: &NodeName) -> bool {
+        self.host_lease(node).is_some_and(Check::is_restored_lease)
     }
 
     pub(super) fn add_lost_instance(&mut self, instance: InstanceKey, at: Time) {
@@ -161,7 +171,7 @@ impl State {
         // A result from an earlier loss of the host is outdated.
         let lost = self.contact_check(&check.node).or(self.host_lease(&check.node))?;
         let since = check.definition_index.max(lost.modify_index);
-        self.assign_to_server(check, since)
+        self.assign_to_server(&check.key(), since)
     }
 
     /// Stores a report if it is a server's finding that a held instance is dead. Returns false for any other.

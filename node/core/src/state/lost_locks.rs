@@ -1,8 +1,8 @@
 //! Hosts that have lost a lock. Since level 9.
 //!
 //! A program that holds a lock often announces a role, such as the tag `primary`. If it is cut off, the lock
-//! goes to a successor, and the program can't withdraw the role. So a [hold](super::hold) doesn't serve the
-//! instances of its host.
+//! goes to a successor, and the program can't withdraw the role. So no lookup
+//! [serves](super::silence) the silent instances of its host.
 //!
 //! A lock is a locked key, or one that a conditional write has attached to a lease, as etcd's recipes and
 //! the native API do. Its host is the node of the lease, as for a session through an agent. If the lease has
@@ -21,6 +21,7 @@ use crate::{
     command::{CheckKind, Command, GrpcProbe, Guard, HttpProbe, Request, TcpProbe, TxnOp},
     etcd::KeyOp,
     event::{Change, Delta},
+    feature::Feature,
     health::Check,
     id::{Index, InstanceKey, LeaseId, NodeName},
     kv::KvRow,
@@ -155,10 +156,20 @@ impl State {
         }
         let before = self.lock_hosts.losses.put(host.clone(), w.time);
         // After a recent loss none of its instances is served, so no answer changes.
-        if self.hold().is_none() || before.is_some_and(|before| may_be_unaware(before, w.time)) {
+        if !self.has_silent_instances() || before.is_some_and(|before| may_be_unaware(before, w.time)) {
             return;
         }
-        let suspects = self.instances_on(host).into_iter();
+        let instances = self.instances_on(host);
+        if self.has(Feature::LostLocksOfSilentHosts) {
+            let silent =
+                instances.iter().map(|key| &key.node).filter(|node| self.health.is_silent_host(node));
+            let doubts: BTreeSet<_> =
+                silent.filter_map(|node| self.contact_check(node)).map(Check::key).collect();
+            for doubt in &doubts {
+                self.publish_output(w, doubt);
+            }
+        }
+        let suspects = instances.into_iter();
         let suspects = suspects.filter(|key| self.check_failures.has(key) && self.is_in_hold_scope(key));
         let services: BTreeSet<_> =
             suspects.filter_map(|key| Some(self.catalog.instance(&key)?.service.name.clone())).collect();
@@ -214,7 +225,7 @@ impl State {
     }
 
     /// True for the node of a present or removed server.
-    fn is_servers_node(&self, node: &NodeName) -> bool {
+    pub(super) fn is_servers_node(&self, node: &NodeName) -> bool {
         self.members.contains(node) || self.liveness.contains(node)
     }
 }

@@ -4,7 +4,7 @@ mod alias;
 mod host_lease;
 mod rename;
 
-use super::{Heartbeat, State};
+use super::State;
 use crate::{
     catalog::HostRowId,
     command::{CheckKind, ExistingChecks, Register, Registration, Status},
@@ -17,12 +17,6 @@ use crate::{
     time::{Time, Ttl},
     writer::Writer,
 };
-
-/// Shortest gap between two heartbeats. An earlier repeat is a retry: it neither counts nor resets the number
-/// of repeats.
-const HEARTBEAT_GAP_MIN: Ttl = Ttl::seconds(2);
-/// Number of repeats after which a registration counts as one with heartbeats.
-const HEARTBEATS_MIN: u32 = 2;
 
 /// Treatment of an instance's maintenance by a registration that replaces checks and doesn't name it.
 #[derive(Clone, Copy, PartialEq)]
@@ -56,8 +50,8 @@ impl State {
             let key = InstanceKey { node: node.clone(), id: service.id.clone() };
             let content = registration.content();
             // A repeat counts as a heartbeat even if it came as a registration, because its renewal was lost.
-            let before = self.catalog.instance(&key).map(|instance| instance.content);
-            let repeated = before == Some(content);
+            let before = self.catalog.instance(&key).cloned();
+            let repeated = before.as_ref().is_some_and(|instance| instance.content == content);
             if before.is_none() {
                 self.record_origin(register, &key);
             }
@@ -82,6 +76,9 @@ impl State {
                 changed = true;
             }
             changed |= self.put_checks(w, registration, Some(&service.id));
+            if let Some(before) = &before {
+                self.record_replacement(w, before, service);
+            }
             self.record_heartbeat(w, key.clone(), *heartbeat, repeated);
             for old in &previous {
                 self.move_sidecars(w, old, node);
@@ -266,65 +263,5 @@ impl State {
     pub(super) fn service_of(&self, check: &Check) -> Option<ServiceName> {
         let instance = self.catalog.instance(&check.instance_key()?)?;
         Some(instance.service.name.clone())
-    }
-
-    /// Records a heartbeat. A registration without checks that is repeated becomes a lease, and each repeat
-    /// renews it.
-    pub(super) fn record_heartbeat(
-        &mut self,
-        w: &Writer,
-        key: InstanceKey,
-        ttl: Option<Ttl>,
-        repeated: bool,
-    ) {
-        let has_checks = self.health.of(&key.node, Some(&key.id)).any(|check| !check.implicit);
-        let Some(ttl) = ttl.filter(|_| !has_checks) else {
-            self.forget_heartbeat(&key);
-            return;
-        };
-        let before = self.heartbeats.get(&key).copied().filter(|heartbeat| heartbeat.ttl == ttl);
-        let gap_min = self.heartbeat_gap_min(ttl);
-        let row = match before {
-            // An instance with established heartbeats keeps them when it is registered with other content.
-            Some(before) if repeated || before.repeats >= HEARTBEATS_MIN => before.after_repeat(w, gap_min),
-            _ => Heartbeat { last: w.time, repeats: 0, ttl },
-        };
-        let since = self.record_repeat(w.time, &key.node, HostRowId::Instance(key.id.clone()));
-        let end = since.filter(|_| row.repeats >= HEARTBEATS_MIN).map(|since| since.after(ttl));
-        self.deadlines.set_or_clear(DeadlineKey::Heartbeat(key.clone()), end);
-        self.heartbeats.put(key, row);
-    }
-
-    /// Shortest gap between two heartbeats with this time to live. It is at most half of that, so that one of
-    /// any series of timely repeats comes neither too early nor too late.
-    fn heartbeat_gap_min(&self, ttl: Ttl) -> Ttl {
-        let is_short = self.had(replay::SHORT_HEARTBEATS_COUNT) && ttl.0 < 2 * HEARTBEAT_GAP_MIN.0;
-        if is_short { Ttl(ttl.0.div_ceil(4)) } else { HEARTBEAT_GAP_MIN }
-    }
-
-    /// True if the repeats of an instance's registration have become a lease.
-    pub(super) fn lives_by_heartbeats(&self, key: &InstanceKey) -> bool {
-        self.heartbeats.get(key).is_some_and(|heartbeat| heartbeat.repeats >= HEARTBEATS_MIN)
-    }
-
-    pub(super) fn forget_heartbeat(&mut self, key: &InstanceKey) {
-        self.heartbeats.remove(key);
-        self.forget_mark(&key.node, HostRowId::Instance(key.id.clone()));
-        self.deadlines.clear(&DeadlineKey::Heartbeat(key.clone()));
-    }
-}
-
-impl Heartbeat {
-    /// Row after a repeat at this time.
-    fn after_repeat(self, w: &Writer, gap_min: Ttl) -> Self {
-        let gap = w.time.since(self.last);
-        if gap < gap_min {
-            self
-        } else if gap <= self.ttl || self.repeats >= HEARTBEATS_MIN {
-            // A late repeat still counts if its lease hasn't ended yet.
-            Self { last: w.time, repeats: self.repeats.saturating_add(1), ..self }
-        } else {
-            Self { last: w.time, repeats: 0, ..self }
-        }
     }
 }

@@ -161,12 +161,12 @@ impl State {
         if check.details.on_host {
             return Some(Assignment { member: check.node.clone(), since: check.definition_index });
         }
-        self.assign_to_server(check, check.definition_index)
+        self.assign_to_server(&check.key(), check.definition_index)
     }
 
     /// First live server in the ranking of a check, with the index since which it is, from `since` on.
-    pub(super) fn assign_to_server(&self, check: &Check, mut since: Index) -> Option<Assignment> {
-        let ranked = ranking(&check.key(), self.members().map(|member| &member.name));
+    pub(super) fn assign_to_server(&self, check: &CheckKey, mut since: Index) -> Option<Assignment> {
+        let ranked = ranking(check, self.members().map(|member| &member.name));
         for member in ranked {
             let liveness = self.liveness_of(member);
             since = since.max(liveness.index);

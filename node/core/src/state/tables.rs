@@ -210,4 +210,5 @@ tables! { state:
     Links = 61, Some(47), Some("links"), state.links.rows;
     LinkCopies = 62, Some(48), Some("imported instances"), *state.links.copies,
         |(link, CopyKey { .. }), row| state.links.copy_mut(&link).put(row);
+    HeartbeatMarks = 63, Some(49), None, state.heartbeat_marks;
 }

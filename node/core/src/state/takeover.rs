@@ -3,10 +3,9 @@
 //! checks move to one node, and the other registrations are removed. So the process isn't listed twice, and a
 //! passing instance keeps passing.
 
-use core::net::IpAddr;
 use std::sync::Arc;
 
-use super::{State, member::SERVER_INSTANCE};
+use super::{State, member::SERVER_INSTANCE, server_machine::is_loopback};
 use crate::{
     catalog::Instance,
     command::{CheckKind, ExistingChecks, Register, Service, Status},
@@ -63,17 +62,6 @@ impl State {
         (!is_apart).then_some(row)
     }
 
-    /// Host by which the peers of a server know its machine. `None` if that is the loopback interface.
-    ///
-    /// The address of its node doesn't tell: it may be 127.0.0.1 on each of several machines.
-    fn machine_of(&self, server: &NodeName) -> Option<&str> {
-        let host = match self.members.get(server) {
-            Some(member) => member.peer_address.rsplit_once(':')?.0.trim_matches(['[', ']']),
-            None => &*self.catalog.node(server)?.definition.address,
-        };
-        (!is_loopback(host)).then_some(host)
-    }
-
     pub(crate) fn effective_address(&self, node: &NodeName, service: &Service) -> Option<Arc<str>> {
         let address = self.catalog.node(node).map(|node| &node.definition.address);
         let own = Some(&service.address).filter(|own| !own.is_empty());
@@ -126,10 +114,4 @@ impl State {
             && check.status == Status::Critical
             && twin.status != Status::Critical
     }
-}
-
-/// True if an address means another machine on each machine.
-fn is_loopback(address: &str) -> bool {
-    let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
-    ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified()) || address.eq_ignore_ascii_case("localhost")
 }

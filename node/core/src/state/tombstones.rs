@@ -39,7 +39,7 @@ impl State {
     /// Removes an instance that was critical or silent for too long. The deadlines of a restored host come
     /// from the snapshot, so they say nothing about what its agent offers now.
     pub(super) fn remove_expired_instance(&mut self, w: &mut Writer, key: &InstanceKey) {
-        if self.host_lease(&key.node).is_some_and(Check::is_restored_lease) {
+        if self.is_unheard_since_restore(&key.node) {
             self.remove_instance(w, key);
         } else {
             self.remove_instance_on_purpose(w, key);

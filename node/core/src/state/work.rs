@@ -144,7 +144,7 @@ impl<'a> WorkCounter<'a> {
             }
             Command::Deregister(Deregister { node, target, .. }) => match target {
                 Target::Node => removal(state, node, None),
-                Target::Instance(id) => removal(state, node, Some(id)),
+                Target::Instance(id) | Target::LapsedInstance(id) => removal(state, node, Some(id)),
                 Target::Check(id) => check_change(state, node, id),
             },
             Command::CheckUpdate(CheckUpdate { node, check, .. }) => check_change(state, node, check),

@@ -43,12 +43,14 @@ proptest! {
 }
 
 /// Commands on one instance. Among all steps, the sequences that move its timers are rare.
-const TIMER_COMMANDS: [&str; 12] = [
+const TIMER_COMMANDS: [&str; 14] = [
     "register n1 node-address=10.0.0.1 service=web 'c@web:ttl:5s,deregister=2s'",
     "register n1 service=web 'c@web:ttl:5s,deregister=2s'",
     "register n1 service=web 'c@web:ttl:5s,status=passing,deregister=5s'",
     "register n1 service=web existing=overwrite 'c@web:external,deregister=5s'",
     "register n1 service=web existing=replace heartbeat=1500ms",
+    "register n1 service=web existing=replace port=80 heartbeat=10s",
+    "deregister n1 lapsed=web",
     "register n1 'd@web:ttl:5s,deregister=5s'",
     "check_update n1/c passing",
     "check_update n1/c critical",

@@ -17,7 +17,7 @@ use crate::script::requests_of;
 /// Names of the rows with their TTLs. The last one is an instance with heartbeats.
 const ROWS: [(&str, u64); 4] = [("a", 10_000), ("b", 30_000), ("short", 9_999), ("@kiosk", 12_000)];
 const KIOSK: usize = 3;
-const HEARTBEAT: &str = "register h service=kiosk heartbeat=12s";
+const HEARTBEAT: &str = "registration h service=kiosk stated=yes heartbeat=12s";
 
 #[derive(Clone, Debug)]
 enum Step {

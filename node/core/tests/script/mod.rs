@@ -16,6 +16,7 @@ mod host_timing;
 mod identity;
 mod link;
 pub(crate) mod lists;
+mod machines;
 mod mesh;
 mod mirror;
 mod parse;
@@ -134,16 +135,11 @@ impl Script {
                 self.state = self.saved.resumed(100);
                 Ok(String::new())
             }
-            "machine_silent" | "machine_heard" => {
-                let host = node(args)?;
-                let report = match name {
-                    "machine_silent" => {
-                        self.state.silent_machine_report(&host, &spine_core::NodeName::parse("s1")?)
-                    }
-                    _ => self.state.heard_machine_report(&host),
-                };
+            "machine_silent" | "machine_heard" | "server_machine" => {
+                let report = machines::report(&self.state, name, args)?;
                 Ok(report.map_or("no report".into(), |report| self.apply(vec![Request::internal(report)])))
             }
+            "probed_beside" | "lapsed" | "own_id" => machines::answer(&self.state, name, args),
             "held" => Ok(format!("{:?}", self.state.hold())),
             "clients_session" => {
                 let checked = self.state.check_clients_session(SessionId(pos(args)?.parse()?));

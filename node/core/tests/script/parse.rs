@@ -94,7 +94,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
             let target = match (args.take_key("instance"), args.take_key("check")) {
                 (Some(id), None) => Target::Instance(unparsed(id)),
                 (None, Some(id)) => Target::Check(unparsed(id)),
-                _ => Target::Node,
+                _ => args.take_key("lapsed").map_or(Target::Node, |id| Target::LapsedInstance(unparsed(id))),
             };
             Command::Deregister(Deregister { node: node(args)?, target, scope })
         }
@@ -301,6 +301,7 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     service.proxy = super::mesh::proxy(args)?;
     service.is_mesh_native = args.take_key("native") == Some("yes");
     service.is_from_server_file = args.take_key("file") == Some("yes");
+    service.has_stated_heartbeat = args.take_key("stated") == Some("yes");
     let has_notes = args.take_key("agent") == Some("new");
     let mut register = register(args)?;
     if has_notes {
@@ -367,6 +368,7 @@ pub(crate) fn check_definition(text: &str) -> Result<CheckDefinition, Box<dyn Er
             disable_redirects: false,
             pace: speed,
         }),
+        "remote" => CheckKind::Tcp(TcpProbe { address: "10.0.0.1:1".into(), tls: false, pace: speed }),
         "tcp" => CheckKind::Tcp(TcpProbe { address: "127.0.0.1:1".into(), tls: false, pace: speed }),
         "grpc" => CheckKind::Grpc(GrpcProbe {
             address: "127.0.0.1:1".into(),

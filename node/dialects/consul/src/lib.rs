@@ -61,10 +61,11 @@ use std::{
 use axum::{Router, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::RwLock;
-use spine_core::{LeaseId, NodeName, Ttl, WallTime};
+use spine_core::{LeaseId, NodeName, WallTime};
 use spine_model::{duration, filter, moment};
 pub use spine_model::{filter::SubsetFilter, rules::decode_rules};
 pub use spine_registry::login::NOTATION;
+use spine_registry::registration::ServiceTtl;
 use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectHost, registry::Registry};
 
 pub use self::{
@@ -96,8 +97,8 @@ pub struct Settings {
     pub datacenter: Arc<str>,
     /// Node of this server. Everything that is registered through its agent endpoints belongs to it.
     pub node: NodeName,
-    /// Time to live of registrations that have no checks and rely on heartbeats. `None`: they don't expire.
-    pub default_service_ttl: Option<Ttl>,
+    /// Time to live of the heartbeats that are inferred from repeated registrations.
+    pub default_service_ttl: ServiceTtl,
     /// Release of Spine.
     pub version: Arc<str>,
     /// Functions of the server process that contains this API.

@@ -82,7 +82,7 @@ impl Admin for Api {
         let view = self.registry.newest_view(&self.open(request).0);
         view.require(Need::unnamed(Access::Read, Resource::Operator))?;
         let began = tokio::time::Instant::now();
-        let findings = spine_registry::overview::unfinished(&view, &*self.registry);
+        let findings = spine_registry::overview::unfinished(&view);
         let findings = findings.into_iter().map(crate::overview::finding).collect();
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         let diagnosis = self.host()?.diagnose().await;

@@ -56,6 +56,7 @@ use async_trait::async_trait;
 use spine_core::{Applied, Command, Dialect, Index, NodeName, Outcome, Query, Rejection, Revision, Ttl};
 use spine_proto::v1;
 pub use spine_registry::bearer::credential_of;
+use spine_registry::registration::ServiceTtl;
 use spine_registry::{
     draw::LeaseIdGenerator,
     grpc_status as status,
@@ -123,9 +124,8 @@ pub struct Settings {
     pub deadline: Duration,
     /// Longest `grpc-timeout` that is respected; a longer one is reduced to it.
     pub deadline_max: Duration,
-    /// Time to live of a registration that has no checks, relies on heartbeats and sets none itself. `None`:
-    /// it doesn't expire.
-    pub default_service_ttl: Option<Ttl>,
+    /// Time to live of the heartbeat that is inferred from repeated registrations, if they state none.
+    pub default_service_ttl: ServiceTtl,
     /// Version of this release, as reported by `ServerStatus`.
     pub version: Arc<str>,
     /// Server process that contains the registry; `None` if the registry is embedded in another program.
@@ -142,7 +142,7 @@ impl Default for Settings {
         Self {
             deadline: limits::REQUEST_DEADLINE,
             deadline_max: limits::REQUEST_DEADLINE_MAX,
-            default_service_ttl: None,
+            default_service_ttl: ServiceTtl::Off,
             version: env!("CARGO_PKG_VERSION").into(),
             host: None,
             config_decoder: None,

@@ -6,8 +6,8 @@ pub mod encode;
 use std::{collections::BTreeSet, sync::Arc};
 
 use spine_core::{
-    Check, CheckId, Command, FindInstance, Index, InstanceKey, Outcome, PartialRegistration, PlanSidecar,
-    Registration, ReplacedBy, Scope, SidecarSource,
+    Check, CheckId, Command, Feature, FindInstance, Index, InstanceKey, Outcome, PartialRegistration,
+    PlanSidecar, Registration, ReplacedBy, Scope, SidecarSource,
     access::{Access, Need, Resource},
     state::ReplacedRows,
 };
@@ -32,8 +32,12 @@ impl Api {
     ) -> Result<Response<v1::RegisterResponse>, Error> {
         let whole_monitors = request.checks.iter().filter(|check| check.replaces_secrets);
         let whole_monitors = whole_monitors.filter_map(|check| CheckId::parse(&check.id).ok()).collect();
-        let DecodedRegistration { main, sidecar } =
-            decode::registration(request, self.name.clone(), self.settings.default_service_ttl)?;
+        let DecodedRegistration { mut main, sidecar } = {
+            let ttl = self.settings.default_service_ttl.at(self.registry.rules());
+            decode::registration(request, self.name.clone(), ttl)?
+        };
+        main.registration.service.has_stated_heartbeat &=
+            self.registry.rules() >= Feature::InferredHeartbeats.level();
         if let Some(sidecar) = &sidecar {
             self.check_sidecar(cx, &sidecar.registration, &main.registration).await?;
         }

@@ -72,7 +72,7 @@ impl Api {
             Target::Instance(_) => Some(format!(
                 "the agent of the host {node} registers the instance again if a definition file there has it; delete it from that file and reload the agent"
             )),
-            Target::Check(_) => None,
+            Target::Check(_) | Target::LapsedInstance(_) => None,
         }
     }
 }

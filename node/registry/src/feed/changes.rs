@@ -122,7 +122,7 @@ impl Outdated {
     /// Adds the lists that change without an event: those that a hold decides on, and with `has_forgotten`
     /// those of missing services.
     pub(super) fn add_unannounced(&mut self, state: &State, lists: &Lists, has_forgotten: bool) {
-        let is_hold = state.hold().is_some();
+        let is_hold = state.has_silent_instances();
         for (service, list) in lists {
             if has_forgotten && list.len() == 0 || list.may_be_held(is_hold, 0) {
                 self.add_whole(service.clone());
@@ -132,7 +132,7 @@ impl Outdated {
 
     /// Decides which further lists are read as a whole. Returns the number of rows that a hold adds by that.
     pub(super) fn widen(&mut self, state: &State, lists: &Lists) -> usize {
-        let is_hold = state.hold().is_some();
+        let is_hold = state.has_silent_instances();
         let mut held_rows = 0;
         for (service, rows) in &mut self.0 {
             match lists.get(service) {

@@ -1,7 +1,5 @@
 //! Findings on what somebody has begun or set up and left unsafe. There are none while all is well.
 
-use std::collections::BTreeSet;
-
 use serde::Deserialize;
 use spine_core::{
     ConfigEntriesOfKind, ConfigEntry, ConfigKind, GovernanceStatus, GovernanceTables, Status, WallTime,
@@ -15,16 +13,11 @@ use crate::{Registry, View, login, shell};
 /// Findings of one subject, and names in one finding, beyond which the others are left out or counted.
 const NAMED_MAX: usize = 10;
 
-/// Findings on a dry run, rollouts, instances that never expire, and binding rules, as far as the sender may read them.
-pub fn unfinished(view: &View, registry: &dyn Registry) -> Vec<Finding> {
+/// Findings on a dry run, rollouts and binding rules, as far as the sender may read them.
+pub fn unfinished(view: &View) -> Vec<Finding> {
     let splits = view.ask(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter)).map_or_default(|it| it.value);
     let rollouts = splits.iter().filter_map(|row| stopped_rollout(&row.content, view.wall())).take(NAMED_MAX);
-    dry_run(view)
-        .into_iter()
-        .chain(rollouts)
-        .chain(unexpiring(view, registry))
-        .chain(binding_rules(view))
-        .collect()
+    dry_run(view).into_iter().chain(rollouts).chain(binding_rules(view)).collect()
 }
 
 fn dry_run(view: &View) -> Option<Finding> {
@@ -60,22 +53,6 @@ fn stopped_rollout(entry: &ConfigEntry, now: WallTime) -> Option<Finding> {
         Finding::new("rollout", status, text)
             .with_remedy(format!("go on with {again} and its options, or end it with spine split")),
     )
-}
-
-fn unexpiring(view: &View, registry: &dyn Registry) -> Option<Finding> {
-    let services: BTreeSet<_> = registry.hub().repeats().services(view).into_iter().collect();
-    let mut names: Vec<_> = services.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-    names.extend(
-        (services.len() > NAMED_MAX).then(|| format!("{} more services", services.len() - NAMED_MAX)),
-    );
-    (!names.is_empty()).then(|| {
-        let text = format!(
-            "instances of {} repeat their registration, but would still pass after their programs have ended",
-            names.join(", ")
-        );
-        Finding::new("heartbeats", Status::Warning, text)
-            .with_remedy("give them a check, or give all servers --default-service-ttl 30s")
-    })
 }
 
 fn binding_rules(view: &View) -> Vec<Finding> {

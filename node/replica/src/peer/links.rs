@@ -140,6 +140,10 @@ impl Links {
         self.timing
     }
 
+    pub(crate) fn net(&self) -> &dyn Net {
+        &*self.net
+    }
+
     /// Addresses of the peers.
     pub fn addresses(&self) -> &PeerAddresses {
         &self.addresses

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use spine_core::{
     Check, Index, Status, Thresholds,
     health::{Counter, NO_RESPONSE},
+    limits::SERVER_MACHINE_LOST_AFTER,
 };
 use tokio::time::Instant;
 
@@ -30,6 +31,8 @@ pub struct AssignedCheck {
     /// Consecutive failed runs that left it critical or with a warning, and that no other server
     /// contradicted.
     failed_runs: u32,
+    /// Start of the first of the consecutive runs for which the check's machine had no server.
+    unserved_since: Option<Instant>,
     /// Status that the check should have after the last run, with that run's output.
     pub(super) latest: Option<ProbeResult>,
     /// True while a report is queued or being sent.
@@ -61,6 +64,7 @@ impl AssignedCheck {
             counter: Counter::default(),
             unconfirmed: since > check.definition_index,
             failed_runs: 0,
+            unserved_since: None,
             latest: None,
             reporting: false,
             output_at,
@@ -85,6 +89,13 @@ impl AssignedCheck {
     /// True if the stored failure is silence, which a hold may cover, and the target has now responded or refused.
     fn ends_silence(&self, finding: &ProbeResult) -> bool {
         self.check.output.starts_with(NO_RESPONSE) && !finding.is_silent()
+    }
+
+    /// Records whether any server could make the run that `began` then. Returns true while the check keeps its status
+    /// without one, so that a restart of the only server on its machine takes nothing away.
+    pub(super) fn awaits_server(&mut self, has_run: bool, began: Instant) -> bool {
+        self.unserved_since = (!has_run).then(|| self.unserved_since.unwrap_or(began));
+        self.unserved_since.is_some_and(|since| since.elapsed() < SERVER_MACHINE_LOST_AFTER.duration())
     }
 
     /// Decides the next step after a run. `has_others` is true if there are other live servers.

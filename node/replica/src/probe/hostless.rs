@@ -1,28 +1,17 @@
 //! Targets without a host, such as `http://:4646/health` and `:5432`. Go takes them for the local machine, so
 //! Consul's clients write them.
-//!
-//! Only the machine of the check's node probes such a target. Another server would find its own program on
-//! that port. It refuses, and if the check is assigned to it, the result comes as a second
-//! [opinion](super::opinion).
 
 use std::sync::Arc;
 
-use spine_core::{Check, CheckKind, GrpcProbe, HttpProbe, NodeName, TcpProbe};
+use spine_core::{Check, CheckKind, GrpcProbe, HttpProbe, TcpProbe};
 
 use super::{ProbeOptions, ProbeResult, Prober};
 use crate::world::net::host_and_port;
 
-/// Runs a check once. `runner` is the node of this server or host agent.
-pub async fn run_check(prober: &dyn Prober, check: &Check, runner: &NodeName) -> ProbeResult {
-    let (kind, options) = (&check.definition.kind, ProbeOptions::of(check));
-    match with_localhost(kind) {
-        None => prober.run(kind, &options).await,
-        Some(local) if check.node == *runner => prober.run(&local, &options).await,
-        Some(_) => {
-            let why = format!("the target has no host, so only {} can probe it; name a host", check.node);
-            ProbeResult { denied: true, ..ProbeResult::critical(why) }
-        }
-    }
+/// Runs a check once on this machine.
+pub async fn run_check(prober: &dyn Prober, check: &Check) -> ProbeResult {
+    let kind = &check.definition.kind;
+    prober.run(with_localhost(kind).as_ref().unwrap_or(kind), &ProbeOptions::of(check)).await
 }
 
 /// The same probe with the host `localhost`. `None` unless its target has a port and no host.

@@ -6,7 +6,10 @@
 //! number of workers runs them ([`scheduler`]). The core's counter of consecutive results decides whether a
 //! check changes its status. A change of the status is proposed at once, a change of the output alone only
 //! every few minutes. Before a check becomes critical, another server probes its target as well ([`opinion`],
-//! over [`peers`]). Instances that are held with their host are probed in another way ([`held`]).
+//! over [`peers`]). A check of a loopback address runs only on its own machine ([`site`]).
+//!
+//! Three further tasks only open connections: to instances that are [`held`] with their host, to those whose heartbeat
+//! has [`lapsed`], and to the [`machines`] of lost servers.
 //!
 //! [`net`] runs the probes. A [`Guard`] keeps them from link-local addresses, cloud metadata services and
 //! Spine's own ports, so that nobody can misuse a check to attack the network around the server.
@@ -17,6 +20,8 @@ mod grpc;
 mod held;
 mod hostless;
 mod http;
+mod lapsed;
+mod machines;
 mod net;
 mod opinion;
 mod options;
@@ -24,6 +29,7 @@ pub mod peers;
 mod queue;
 mod redirect;
 mod scheduler;
+mod site;
 mod tcp;
 mod tls;
 
@@ -79,6 +85,11 @@ pub trait RemoteProber: Send + Sync + 'static {
     /// # Errors
     /// The reason why that server can't probe the target.
     async fn run(&self, server: &Member, check: &Check) -> Result<ProbeResult, String>;
+
+    /// True if the machine of `server` accepts or refuses a connection to its port for peers. The caller limits the time.
+    async fn reaches_machine(&self, _server: &Member) -> bool {
+        true
+    }
 }
 
 /// Result of a probe.

@@ -7,6 +7,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use spine_core::{Check, CheckId, CheckKey, Index, Member, NodeName, Status as Health};
+use spine_net::dial_address;
 use spine_proto::internal::v1::{
     self as proto, ProbeStatus,
     probes_client::ProbesClient,
@@ -16,7 +17,7 @@ use spine_registry::Registry;
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet};
 use tonic::{Request, Response, Status};
 
-use super::{ProbeResult, Prober, RemoteProber, net::time_limit, run_check};
+use super::{ProbeResult, Prober, RemoteProber, net::time_limit, run_check, site::ProbeSite};
 use crate::{
     limits::{PEER_PROBE_RUNS_MAX, PROBE_OPINION_BYTES_MAX},
     peer::{Lane, LateService, Links},
@@ -92,6 +93,12 @@ impl RemoteProber for PeerProbes {
         let answer = answer.map_err(|error| error.to_string())?;
         finding(&answer).ok_or_else(|| "the response has no status".to_owned())
     }
+
+    async fn reaches_machine(&self, server: &Member) -> bool {
+        let address = self.links.addresses().current(server.id, &server.peer_address);
+        let dialled = dial_address(self.links.net(), &address).await;
+        dialled.err().is_none_or(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    }
 }
 
 /// Runs probes for other servers.
@@ -138,18 +145,21 @@ impl Probes for PeerAnswers {
                 "no server probes this check, or its definition is another one here",
             ));
         };
+        if ProbeSite::of(&self.registry.hub().newest(), &check, &self.registry.status().name).is_elsewhere() {
+            return Err(Status::permission_denied("the target is the loopback interface of another machine"));
+        }
         let Ok(permit) = self.runs.clone().try_acquire_owned() else {
             let limit = runs_for_peers(&*self.prober);
             return Err(Status::resource_exhausted(format!(
                 "at most {limit} probes at once for other servers"
             )));
         };
-        let (prober, me) = (self.prober.clone(), self.registry.status().name);
+        let prober = self.prober.clone();
         // The task is aborted with the call, if the caller disconnects.
         let mut task = JoinSet::new();
         task.spawn_on(
             async move {
-                let finding = run_check(&*prober, &check, &me).await;
+                let finding = run_check(&*prober, &check).await;
                 drop(permit);
                 finding
             },

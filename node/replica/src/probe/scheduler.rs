@@ -32,13 +32,14 @@ use tokio::{
 
 use super::{
     ProbeMetrics, ProbeResult, Prober, RemoteProber,
-    assigned::{AssignedCheck, NextStep},
+    assigned::{AssignedCheck, INTERVAL_MIN, NextStep},
     follow::{CatalogUpdate, follow},
-    held,
+    held, lapsed, machines,
     opinion::{self, Opinion},
     peers::runs_for_peers,
     queue::{DueAction, Queue, QueueEntry},
     run_check,
+    site::ProbeSite,
 };
 use crate::{
     limits::{PROBE_QUESTIONS_MAX, PROBE_REPORTS_MAX, PROBE_RUNS_MAX},
@@ -65,7 +66,7 @@ const UPDATES_MAX: usize = 16;
 #[derive(Debug)]
 pub struct Probes {
     _watcher: Task,
-    _held: Task,
+    _ports: [Task; 3],
     scheduler: Task,
 }
 
@@ -87,7 +88,7 @@ impl Probes {
             // The other servers probably have the same limit of open files. If all refuse, a failure counts unconfirmed.
             questions_max: runs_for_peers(&*prober).min(PROBE_QUESTIONS_MAX),
             prober: prober.clone(),
-            others,
+            others: others.clone(),
             rng,
             metrics,
             probes: BTreeMap::new(),
@@ -102,7 +103,11 @@ impl Probes {
             to_report: VecDeque::new(),
         };
         Self {
-            _held: Task::spawn(held::run(registry.clone(), prober)),
+            _ports: [
+                Task::spawn(held::run(registry.clone(), prober.clone())),
+                Task::spawn(lapsed::run(registry.clone(), prober)),
+                Task::spawn(machines::run(registry.clone(), others)),
+            ],
             _watcher: Task::spawn(follow(registry, updates)),
             scheduler: Task::spawn(scheduler.run(from_watcher)),
         }
@@ -148,6 +153,18 @@ struct FinishedRun {
     began: Instant,
     delay: Duration,
     finding: ProbeResult,
+    runner: Runner,
+}
+
+/// Origin of a run's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Runner {
+    /// This server, and the others reach the same target.
+    AnyServer,
+    /// A server on the only machine that reaches the target.
+    OwnMachine,
+    /// Nobody, because that machine has no server that answers.
+    Nobody,
 }
 
 /// A failed run with another server's opinion. `None`: no other server could probe the target.
@@ -294,8 +311,14 @@ impl Scheduler {
             };
             match entry.action {
                 DueAction::Run => {
-                    let check = probe.check.clone();
-                    self.runs.spawn(run(self.prober.clone(), self.me.clone(), check, entry, now));
+                    let site = ProbeSite::of(&self.registry.hub().newest(), &probe.check, &self.me);
+                    let (prober, others, check) =
+                        (self.prober.clone(), self.others.clone(), probe.check.clone());
+                    self.runs.spawn(async move {
+                        let (finding, runner) = run(&*prober, &*others, &check, site).await;
+                        let QueueEntry { at, check, generation, .. } = entry;
+                        FinishedRun { check, generation, began: now, delay: now - at, finding, runner }
+                    });
                 }
                 DueAction::Report => self.report(&entry.check),
             }
@@ -310,10 +333,14 @@ impl Scheduler {
         else {
             return;
         };
+        if probe.awaits_server(finished.runner != Runner::Nobody, finished.began) {
+            return self.schedule_run(&finished, INTERVAL_MIN);
+        }
         let status = finished.finding.status;
         let kind = probe.check.definition.kind.as_str();
         self.metrics.probe_run(kind, status, finished.delay);
-        let has_others = opinion::other_live_servers(&state, &self.me).next().is_some();
+        let has_others = finished.runner == Runner::AnyServer
+            && opinion::other_live_servers(&state, &self.me).next().is_some();
         match probe.next_step(&finished.finding, has_others) {
             NextStep::Count => self.record_result(&finished),
             NextStep::Repeat => {
@@ -340,7 +367,10 @@ impl Scheduler {
                 self.probes.get(&finished.check).filter(|probe| probe.generation == finished.generation)
             {
                 let servers = opinion::ranked_servers(&state, &finished.check, &self.me);
-                self.questions.spawn(ask(self.others.clone(), servers, probe.check.clone(), finished));
+                let (others, check) = (self.others.clone(), probe.check.clone());
+                self.questions.spawn(async move {
+                    ReviewedRun { finished, opinion: ask(&*others, &servers, &check).await }
+                });
             }
         }
     }
@@ -466,34 +496,37 @@ impl Scheduler {
     }
 }
 
+/// Runs a check once, on the machine that it needs.
 async fn run(
-    prober: Arc<dyn Prober>,
-    me: NodeName,
-    check: Arc<Check>,
-    entry: QueueEntry,
-    began: Instant,
-) -> FinishedRun {
+    prober: &dyn Prober,
+    others: &dyn RemoteProber,
+    check: &Check,
+    site: ProbeSite,
+) -> (ProbeResult, Runner) {
+    let runner = match site {
+        ProbeSite::Anywhere => Runner::AnyServer,
+        ProbeSite::Here => Runner::OwnMachine,
+        ProbeSite::Elsewhere(servers) => {
+            let Some(Opinion { finding, .. }) = ask(others, &servers, check).await else {
+                let why = format!(
+                    "only a server on the machine of {} reaches its loopback interface, and none runs the check",
+                    check.node
+                );
+                return (ProbeResult::silent(why), Runner::Nobody);
+            };
+            return (finding, Runner::OwnMachine);
+        }
+    };
     // A panic caused by one target's response must not end all other probes.
-    let run = AssertUnwindSafe(run_check(&*prober, &check, &me)).catch_unwind();
-    let finding =
-        run.await.unwrap_or_else(|_| ProbeResult::critical("the probe panicked; see the server's log"));
-    FinishedRun { check: entry.check, generation: entry.generation, began, delay: began - entry.at, finding }
+    let finding = AssertUnwindSafe(run_check(prober, check)).catch_unwind().await;
+    (finding.unwrap_or_else(|_| ProbeResult::critical("the probe panicked; see the server's log")), runner)
 }
 
 /// Asks one server after the other, until one of them can probe the target.
-async fn ask(
-    others: Arc<dyn RemoteProber>,
-    servers: Vec<Arc<Member>>,
-    check: Arc<Check>,
-    finished: FinishedRun,
-) -> ReviewedRun {
+async fn ask(others: &dyn RemoteProber, servers: &[Arc<Member>], check: &Check) -> Option<Opinion> {
     for server in servers {
-        match others.run(&server, &check).await {
-            Ok(finding) => {
-                let server = server.name.clone();
-                let opinion = Some(Opinion { server, finding });
-                return ReviewedRun { finished, opinion };
-            }
+        match others.run(server, check).await {
+            Ok(finding) => return Some(Opinion { server: server.name.clone(), finding }),
             Err(reason) => {
                 tracing::debug!(
                     node = %check.node, check = %check.definition.id, server = %server.name, reason,
@@ -502,7 +535,7 @@ async fn ask(
             }
         }
     }
-    ReviewedRun { finished, opinion: None }
+    None
 }
 
 impl Contradictions {

@@ -20,6 +20,7 @@ mod peer_port;
 mod peer_tls;
 mod probe;
 mod probe_held;
+mod probe_machines;
 mod probe_opinion;
 mod probe_schedule;
 mod probe_support;

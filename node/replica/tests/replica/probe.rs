@@ -36,7 +36,7 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tower::Service;
 
-use crate::probe_support::{check, local, node, register_as};
+use crate::probe_support::{check, local, register_as};
 
 const PACE: Pace = Pace { interval: Ttl::seconds(10), timeout: Ttl::seconds(5) };
 
@@ -362,14 +362,14 @@ async fn a_check_from_another_machine_reaches_the_loopback_interface_under_no_na
         register_as(&local, [host.to_owned()], Thresholds::default(), |_| kind.clone()).await;
         let mut check = Arc::unwrap_or_clone(check(&local, host));
         check.details.is_remote = true;
-        let refused = run_check(&prober(), &check, &node("n1")).await;
+        let refused = run_check(&prober(), &check).await;
         assert!(refused.denied && refused.output.contains("loopback interface"), "{refused:?}");
     }
     assert!(asked.lock().is_empty());
 }
 
 #[tokio::test]
-async fn a_target_without_a_host_is_probed_only_by_its_own_node_and_under_the_guard() {
+async fn a_target_without_a_host_means_localhost_under_the_guard() {
     let (address, asked) = target(b"HTTP/1.1 200 OK\r\n\r\n").await;
     let (port, local) = (address.port(), local().await);
     let guarded = NetProber::new(Arc::new(OsNet), Guard::new(None, [port]));
@@ -386,13 +386,11 @@ async fn a_target_without_a_host_is_probed_only_by_its_own_node_and_under_the_gu
     ] {
         register_as(&local, [id.to_owned()], Thresholds::default(), |_| kind.clone()).await;
         let check = check(&local, id);
-        let own = run_check(&prober(), &check, &node("n1")).await.output;
+        let own = run_check(&prober(), &check).await.output;
         assert!(own.contains(&format!("localhost:{port}")) && own.contains(said), "{own}");
         assert!(!own.contains("secret"), "{own}");
-        for (prober, runner, why) in [(&prober(), "n2", "only n1"), (&guarded, "n1", "Spine's own port")] {
-            let refused = run_check(prober, &check, &node(runner)).await;
-            assert!(refused.denied && refused.output.contains(why), "{refused:?}");
-        }
+        let refused = run_check(&guarded, &check).await;
+        assert!(refused.denied && refused.output.contains("Spine's own port"), "{refused:?}");
     }
     assert!(asked.lock()[0].starts_with("GET /a?b=@c "));
 }

@@ -312,9 +312,8 @@ options! {
     #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR", help_heading = SERVICES)]
     pub config_dir: Option<PathBuf>,
 
-    /// Time to live of an instance without checks whose service repeats its registration as a heartbeat. It
-    /// applies once a registration is repeated within this time; other instances never expire [default: dev
-    /// 30s, serve off]
+    /// Time after its last heartbeat at which an instance without checks is removed, unless its port is open. Three
+    /// repeats of a registration are a heartbeat, at even gaps of up to half this time [default: 30s]
     #[arg(long, env = "SPINE_DEFAULT_SERVICE_TTL", value_name = "DURATION|off", help_heading = SERVICES)]
     pub default_service_ttl: Option<OrOff<Span>>,
 

@@ -91,7 +91,7 @@ impl Config {
             ("initial-cluster", founder_list(founders)),
             ("join", listed(join.iter().map(ToString::to_string))),
             ("replace", listed(replace.iter().map(ToString::to_string))),
-            ("default-service-ttl", or_off(*default_service_ttl)),
+            ("default-service-ttl", or_off(default_service_ttl.at(spine_core::RULES_KNOWN))),
             ("history-revisions", revisions.to_string()),
             ("history-age", age.map_or_else(|| "off".to_owned(), |age: Duration| format!("{age:?}"))),
             ("history-bytes", bytes.to_string()),

@@ -79,7 +79,6 @@ impl FilesAtStart {
         let node = ServerNode {
             name: config.name.clone(),
             datacenter: config.datacenter.clone(),
-            default_service_ttl: config.default_service_ttl,
             registry,
             tokens: tokens.clone(),
         };
@@ -166,7 +165,6 @@ fn accept(files: &DefinitionFiles, definitions: &Definitions) {
 struct ServerNode {
     name: NodeName,
     datacenter: String,
-    default_service_ttl: Option<Ttl>,
     registry: Arc<dyn Registry>,
     tokens: watch::Receiver<ServerTokens>,
 }
@@ -255,7 +253,7 @@ impl OwnNode for ServerNode {
         let command = match change.clone() {
             Change::Service(mut service, sidecar) => {
                 service.details.is_from_server_file = true;
-                let (existing, heartbeat) = (ExistingChecks::Keep, self.default_service_ttl);
+                let (existing, heartbeat) = (ExistingChecks::Keep, None);
                 let agent = Agent { datacenter: &self.datacenter, node, scope, existing, heartbeat };
                 return agent.register(&*self.registry, &cx, *service, sidecar.map(|it| *it)).await.map(drop);
             }

@@ -146,8 +146,8 @@ pub(super) fn outages(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Shows what the servers' overviews call unfinished. None of it makes the command fail.
 pub(super) fn unfinished(facts: &ClusterFacts) -> Vec<Finding> {
-    const CHECKS: [&str; 4] = ["dry run", "rollout", "heartbeats", "login"];
-    // All servers know the state, and each knows other heartbeats.
+    const CHECKS: [&str; 3] = ["dry run", "rollout", "login"];
+    // Each server reports the same state.
     let all = facts.reached().flat_map(|(_, reached)| &reached.answer.findings);
     let distinct: BTreeMap<_, _> = all.map(|it| ((&it.subject, &it.text), it)).collect();
     let findings = distinct.into_values().map(|it| {

@@ -127,7 +127,7 @@ impl Needs<'_> {
         let Deregister { node, target, scope } = deregister;
         let node = &self.resolved(node);
         match target {
-            Target::Node => self.add_node(Access::Write, node),
+            Target::Node | Target::LapsedInstance(_) => self.add_node(Access::Write, node),
             _ if self.is_agents(node, *scope) => self.add_node(Access::Write, node),
             Target::Instance(id) => {
                 if let Ok(Some(key)) = self.state.locate_instance(node, id, *scope) {

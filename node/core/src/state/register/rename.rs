@@ -67,6 +67,7 @@ impl State {
             if let Some(heartbeat) = before.heartbeats.get(&instance.key()) {
                 self.heartbeats.put(key.clone(), *heartbeat);
                 if before.deadlines.get(&DeadlineKey::Heartbeat(instance.key())).is_some()
+                    || before.has_lapsed(&instance.key())
                     || before.is_timed(old, &HostRowId::Instance(key.id.clone()))
                 {
                     self.deadlines.set(DeadlineKey::Heartbeat(key), w.time.after(heartbeat.ttl));

@@ -40,6 +40,7 @@ fn fate(table: TableNumber) -> Fate {
         | T::Instances
         | T::Checks
         | T::Heartbeats
+        | T::HeartbeatMarks
         | T::Deadlines
         | T::Touched
         | T::InstanceOrigins

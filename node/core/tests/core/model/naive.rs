@@ -241,8 +241,13 @@ impl Model {
             Expiry::Critical(node, id) => self.end_critical(&(node, id)),
             Expiry::Heartbeat(node, id) => {
                 let key = (node, id);
-                self.remove_instance(&key);
-                self.remove_node_if_unused(&key.0);
+                let row = self.instances.get_mut(&key).expect("it has a deadline");
+                if let Some(heartbeat) = row.heartbeat.as_mut().filter(|_| row.service.port != 0) {
+                    (heartbeat.has_lapsed, heartbeat.ends) = (true, None);
+                } else {
+                    self.remove_instance(&key);
+                    self.remove_node_if_unused(&key.0);
+                }
             }
             Expiry::Implicit(node, id) => {
                 let key = (node, id);

@@ -404,6 +404,7 @@ fn deregister() -> impl Strategy<Value = Command> {
     let target = prop_oneof![
         1 => Just(Target::Node),
         3 => instance().prop_map(Target::Instance),
+        1 => instance().prop_map(Target::LapsedInstance),
         3 => check_id().prop_map(Target::Check),
     ];
     (node(), target, scope())

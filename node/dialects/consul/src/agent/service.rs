@@ -30,6 +30,7 @@ use crate::{
 /// Registers a service with its checks and its sidecar, or renews an existing registration.
 pub(crate) async fn register(call: Call) -> HandlerResult {
     let (body, mut ignored) = Reader::REQUEST.read_json::<ServiceBody>(&call.body)?;
+    let has_id = !body.id.is_empty();
     let (mut service, mut sidecar) = body.for_agent(&mut ignored)?;
     let host = call.host()?;
     if host.is_some() {
@@ -46,8 +47,15 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
         node: host.unwrap_or_else(|| call.settings().node.clone()),
         scope: call.scope(),
         existing: if replace { ExistingChecks::Replace } else { ExistingChecks::Keep },
-        heartbeat: call.settings().default_service_ttl.filter(|_| !call.params.has(NO_HEARTBEATS)),
+        heartbeat: call
+            .settings()
+            .default_service_ttl
+            .at(call.registry().rules())
+            .filter(|_| !call.params.has(NO_HEARTBEATS)),
     };
+    if !has_id && sidecar.is_none() {
+        agent.tell_apart(call.registry(), &mut service);
+    }
     let mut reply = Reply::empty(StatusCode::OK).with_ignored(&ignored);
     let present = call.present_instance(&service.service);
     if let Some(address) = present.as_ref().and_then(|row| healthy_elsewhere(row, &service.service)) {
@@ -55,14 +63,9 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     }
     let cx = call.context(Consistency::Linearizable);
     // A heartbeat changes nothing for callers, and must not cost a read of the whole service.
-    let repeated = present.filter(|row| row.instance.service == service.service);
-    let changed = repeated.is_none().then(|| service.service.name.clone());
-    let lacks_lease = call.settings().default_service_ttl.is_none() && !call.params.has(NO_HEARTBEATS);
+    let is_repeat = present.is_some_and(|row| row.instance.service == service.service);
+    let changed = (!is_repeat).then(|| service.service.name.clone());
     let registered = agent.register(call.registry(), &cx, service, sidecar).await?;
-    if let Some(row) = repeated.filter(|_| lacks_lease) {
-        let registry = call.registry();
-        registry.repeats().record(row.instance.key(), &row.checks, registry.access().wall());
-    }
     let reply = reply.with_all(call.outage_warning(changed.as_ref()));
     Ok(match registered {
         Registered::Whole => reply,
@@ -72,8 +75,8 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     })
 }
 
-/// Parameter of a registration: repeating it gives the service no lease. A host agent sends it for a native call
-/// that says so.
+/// Parameter of a registration: repeating it gives the service no lease. A host agent sends it with its repairs,
+/// and for a native call that says so.
 pub(crate) const NO_HEARTBEATS: &str = "no-heartbeats";
 
 /// Response header: part of a registration that was left out.

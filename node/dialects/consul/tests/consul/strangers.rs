@@ -11,9 +11,10 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proptest::{collection::vec, option, prelude::*, sample::select};
 use spine_consul::{Host, Metric, Settings, router};
 use spine_core::{
-    Command, Dialect, GovernanceChange, GovernanceUpdate, Member, NodeName, Ttl, WallTime,
+    Command, Dialect, GovernanceChange, GovernanceUpdate, Member, NodeName, WallTime,
     access::{AccessSettings, Mode},
 };
+use spine_registry::registration::ServiceTtl;
 use spine_registry::{Context, Registry, local::Local};
 use tokio::runtime::Runtime;
 use tower::ServiceExt;
@@ -68,7 +69,7 @@ impl Server {
         let settings = Settings {
             datacenter: "dc1".into(),
             node,
-            default_service_ttl: Some(Ttl::seconds(30)),
+            default_service_ttl: ServiceTtl::Default,
             version: "0".into(),
             host: Arc::new(TestHost),
         };

@@ -48,6 +48,8 @@ pub fn registration(
         sidecar,
     } = wire;
     let (node_update, node_details) = node_definition.map(self::node_definition).unzip();
+    // A tool that writes the catalog names a node. Its repeats are no heartbeat of the program.
+    let ttl = ttl.filter(|_| node_update.is_none());
     let register = Register {
         node: if node.is_empty() { own } else { NodeName::parse(&node)? },
         node_update,
@@ -57,6 +59,8 @@ pub fn registration(
         heartbeat: heartbeat_ms.map_or(ttl, |ms| (ms > 0).then_some(Ttl(ms))),
     };
     let mut main = with_rows(register, service, checks)?;
+    let Registration { register, service, .. } = &mut main.registration;
+    service.has_stated_heartbeat = register.service.is_some() && heartbeat_ms.is_some_and(|ms| ms > 0);
     main.unstated.maintenance = main.registration.register.service.is_some();
     main.unstated.node_address =
         main.registration.register.node_update.as_ref().is_some_and(|node| node.address.is_empty());

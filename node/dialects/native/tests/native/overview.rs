@@ -406,25 +406,3 @@ async fn the_busiest_clients_are_named_only_to_those_who_may_read_the_audit_trai
         assert_eq!(busiest("reader").await, "unknown without the right to read governance");
     }
 }
-
-#[tokio::test]
-async fn heartbeats_that_would_never_expire_are_named_up_to_a_limit() {
-    let served = TestServer::start().await;
-    served.catalog().register(photo("photo-1", "v1", 1)).await.unwrap();
-    let key =
-        |id: &str| InstanceKey { node: served.registry.status().name, id: InstanceId::parse(id).unwrap() };
-    let beat = |id: &str, seconds: u64| {
-        served.registry.repeats().record(key(id), &[] as &[Arc<Check>], WallTime(seconds * 1_000));
-    };
-    let is_named =
-        || overview::unfinished(&view(&served), &*served.registry).iter().any(|it| it.text.contains("photo"));
-    // A tool for configuration repeats it every few minutes.
-    for seconds in [0, 300, 600, 610] {
-        beat("photo-1", seconds);
-    }
-    assert!(!is_named());
-    beat("photo-1", 620);
-    assert!(is_named());
-    (0..limits::UNEXPIRING_INSTANCES_MAX).for_each(|number| beat(&format!("z{number}"), 620));
-    assert!(!is_named());
-}

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -87,6 +87,8 @@ pub struct ScriptedServers {
     pub takes: Duration,
     pub asking: AtomicUsize,
     pub asking_most: AtomicUsize,
+    /// True while their machines answer no connection.
+    pub are_silent: AtomicBool,
 }
 
 impl ScriptedServers {
@@ -115,6 +117,10 @@ impl RemoteProber for ScriptedServers {
         let status = status.ok_or("it runs 0.3.0")?;
         Ok(ProbeResult { status, output: format!("as {server} sees it").into(), denied: false })
     }
+
+    async fn reaches_machine(&self, _: &Member) -> bool {
+        !self.are_silent.load(Ordering::SeqCst) || std::future::pending().await
+    }
 }
 
 pub fn node(name: &str) -> NodeName {
@@ -131,12 +137,16 @@ pub async fn propose(local: &Local, command: Command) {
 }
 
 pub async fn member_up(local: &Local, name: &str, id: u64) {
+    member_at(local, name, id, "127.0.0.1").await;
+}
+
+pub async fn member_at(local: &Local, name: &str, id: u64, host: &str) {
     let member = Member {
         name: node(name),
         id,
         node_uuid: format!("00000000-0000-0000-0000-00000000000{id}").into(),
-        host: "127.0.0.1".into(),
-        peer_address: "".into(),
+        host: host.into(),
+        peer_address: format!("{host}:8300").into(),
         http_address: "".into(),
         grpc_address: "".into(),
         version: "0.1.0".into(),

@@ -38,8 +38,11 @@ pub(crate) struct Instance {
 #[derive(Clone, Debug)]
 pub(crate) struct Heartbeat {
     last: u64,
-    repeats: u64,
+    /// Gaps between the last repeats, while they are even.
+    gaps: Vec<u64>,
     ttl: u64,
+    /// True if the repeats have stopped.
+    pub(crate) has_lapsed: bool,
     /// Time at which the instance ends, once the heartbeat is established.
     pub(crate) ends: Option<u64>,
 }
@@ -296,20 +299,21 @@ impl Model {
         let Some(ttl) = ttl.filter(|_| !checked) else {
             return;
         };
-        let fresh = Heartbeat { last: now, repeats: 0, ttl, ends: None };
-        let least = if ttl < 4_000 { ttl.div_ceil(4) } else { 2_000 };
-        let heard = |before: Heartbeat| match now - before.last {
-            gap if gap < least => before,
-            gap if gap <= ttl || before.repeats >= 2 => {
-                Heartbeat { last: now, repeats: before.repeats + 1, ..before }
+        let mut heartbeat = before
+            .filter(|before| before.ttl == ttl && (repeated || before.gaps.len() == 3))
+            .unwrap_or(Heartbeat { last: now, gaps: Vec::new(), ttl, has_lapsed: false, ends: None });
+        let gap = now - heartbeat.last;
+        if heartbeat.gaps.len() < 3 && gap >= ttl / 20 {
+            let is_timely = gap <= ttl / 2 + ttl / 30;
+            if !is_timely || heartbeat.gaps.last().is_some_and(|last| last.abs_diff(gap) * 4 > gap.max(*last))
+            {
+                heartbeat.gaps.clear();
             }
-            _ => fresh.clone(),
-        };
-        let mut heartbeat = match before {
-            Some(before) if before.ttl == ttl && (repeated || before.repeats >= 2) => heard(before),
-            _ => fresh,
-        };
-        heartbeat.ends = (heartbeat.repeats >= 2).then_some(now + ttl);
+            heartbeat.gaps.extend(is_timely.then_some(gap));
+            heartbeat.last = now;
+        }
+        heartbeat.has_lapsed = false;
+        heartbeat.ends = (heartbeat.gaps.len() == 3).then_some(now + ttl);
         row.heartbeat = Some(heartbeat);
     }
 
@@ -345,6 +349,16 @@ impl Model {
                 }
                 None => false,
             },
+            Target::LapsedInstance(id) => {
+                let key = (node.to_string(), id.to_string());
+                let heartbeat = self.instances.get(&key).and_then(|row| row.heartbeat.as_ref());
+                let found =
+                    heartbeat.is_some_and(|heartbeat| heartbeat.has_lapsed) && self.remove_instance(&key);
+                if found {
+                    self.remove_node_if_unused(&key.0);
+                }
+                found
+            }
             Target::Check(id) => match self.find_check(node, id, *scope)? {
                 Some(key) if key.1 == "serfHealth" && self.is_members_own(&key) => true,
                 Some(key) => {

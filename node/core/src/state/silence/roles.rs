@@ -1,11 +1,11 @@
-//! Suspects that a hold doesn't serve, because they may announce a role that they have lost:
+//! Silent instances that no lookup serves, because they may announce a role that they have lost:
 //!
 //! - Their host has [lost a lock](crate::state::lost_locks).
 //! - They share a tag with exactly one other instance, and that one is healthy. This needs no feature level,
 //!   and also covers locks whose host isn't known.
 //! - Their metadata opts out.
 //!
-//! They still count for the mass failure, and stay registered. Otherwise the hold of the others could end.
+//! They still count for a mass failure, and stay registered. Otherwise the hold of the others could end.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

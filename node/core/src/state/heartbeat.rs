@@ -1,0 +1,313 @@
+//! Heartbeats: a program repeats its registration, which has no check, to stay registered.
+//!
+//! | heartbeat | counts from | when the repeats have stopped for its TTL |
+//! |---|---|---|
+//! | [stated](crate::ServiceDetails::has_stated_heartbeat) by the client | the second repeat | the instance is removed |
+//! | inferred, with the server's default TTL | the third repeat at even gaps | it *lapses* |
+//!
+//! A living program may repeat its registration for other reasons, and then stop. So a server tries the port of a lapsed
+//! instance, and removes the instance only if that is closed. Before level 11, every heartbeat counted as stated.
+//!
+//! A registration without an id has the name of its service as one. Machines that repeat such a body at one server
+//! replace each other. Once two have each come back, the second gets an [id of its own](State::own_id).
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{State, server_machine::is_loopback};
+use crate::{
+    catalog::{HostRowId, Instance},
+    command::{MemberStatus, Service},
+    deadline::DeadlineKey,
+    feature::Feature,
+    id::{CheckId, CheckKey, Index, InstanceId, InstanceKey, NodeName},
+    replay,
+    time::{Time, Ttl},
+    tree::Stamped,
+    writer::Writer,
+};
+
+/// Shortest gap between two stated heartbeats. An earlier repeat is a retry: it neither counts nor resets the number
+/// of repeats.
+const HEARTBEAT_GAP_MIN: Ttl = Ttl::seconds(2);
+/// Number of counted repeats from which an instance depends on them.
+const HEARTBEATS_MIN: u32 = 2;
+
+/// Repeats of an instance's registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Heartbeat {
+    /// Time of the last repeat that was no retry.
+    last: Time,
+    /// Number of consecutive repeats that counted. The first repeat of an inferred heartbeat only sets the pace.
+    repeats: u32,
+    /// Time after the last repeat at which the heartbeat ends, once it is established.
+    pub(super) ttl: Ttl,
+}
+
+/// Further fact about an inferred heartbeat. One that is established and running has none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum HeartbeatMark {
+    /// Gap before the last repeat.
+    Pace(Ttl),
+    /// Another machine has taken the id.
+    Replaced {
+        /// Id that the replaced instance would have of its own.
+        own_id: InstanceId,
+        /// Time of its last registration.
+        last: Time,
+        /// True if the other machine had been replaced itself, and has come back.
+        alternates: bool,
+    },
+    /// The repeats have stopped.
+    Lapsed,
+}
+
+/// Instance whose inferred heartbeat has stopped. It stays while its port accepts connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LapsedHeartbeat {
+    /// Instance.
+    pub instance: InstanceKey,
+    /// Host at which the server reaches the instance. `None` if no server can.
+    pub host: Option<Arc<str>>,
+    /// Port of the instance.
+    pub port: u16,
+    /// Time to live of the heartbeat.
+    pub ttl: Ttl,
+}
+
+impl State {
+    /// Lapsed instances whose ports this server has to try.
+    pub fn lapsed_heartbeats<'a>(&'a self, server: &'a NodeName) -> impl Iterator<Item = LapsedHeartbeat> {
+        let lapsed = self.heartbeat_marks.iter().filter(|(_, mark)| **mark == HeartbeatMark::Lapsed);
+        // The servers can't reach a held host, and its agent can't repeat anything.
+        lapsed
+            .filter(|(key, _)| !self.is_held_with_host(key) && !self.health.is_silent_host(&key.node))
+            .filter_map(move |(key, _)| {
+                let row = self.catalog.instance(key)?;
+                let (prober, host) = self.way_to(row)?;
+                let ttl = self.heartbeats.get(key)?.ttl;
+                (prober == *server).then(|| LapsedHeartbeat {
+                    instance: key.clone(),
+                    host,
+                    port: row.service.port,
+                    ttl,
+                })
+            })
+    }
+
+    /// Live server that tries the port of an instance, and the host that it connects to.
+    fn way_to(&self, row: &Instance) -> Option<(NodeName, Option<Arc<str>>)> {
+        let address = self.effective_address(&row.node, &row.service)?;
+        let is_living =
+            self.members.contains(&row.node) && self.liveness_of(&row.node).status == MemberStatus::Alive;
+        if is_loopback(&address) && is_living {
+            return Some((row.node.clone(), Some(address)));
+        }
+        let key = CheckKey { node: row.node.clone(), id: CheckId::parse(row.service.id.as_str()).ok()? };
+        let server = self.assign_to_server(&key, Index(0))?.member;
+        // A program that names the loopback interface may listen on the others, too.
+        let of_node = self.catalog.node(&row.node)?.definition.address.clone();
+        let is_reached = |host: &Arc<str>| !is_loopback(host) || self.machine_of(&server).is_none();
+        let host = [address, of_node].into_iter().find(is_reached);
+        Some((server, host))
+    }
+
+    /// Id for a registration at a server that names none, if it would otherwise go on replacing that of another machine.
+    pub fn own_id(&self, server: &NodeName, service: &Service) -> Option<InstanceId> {
+        let id = own_id(service)?;
+        let is_registered = |node: &NodeName| {
+            let row = self.catalog.instance(&InstanceKey { node: node.clone(), id: id.clone() });
+            row.is_some_and(|row| row.service.name == service.name)
+        };
+        let shared = InstanceKey { node: server.clone(), id: service.id.clone() };
+        (self.nodes_of_servers().any(is_registered) || self.replaced(&shared, self.time) == Some((&id, true)))
+            .then_some(id)
+    }
+
+    /// Instance that was recently replaced under a shared id and has none of its own yet, and whether the two alternate.
+    fn replaced(&self, shared: &InstanceKey, now: Time) -> Option<(&InstanceId, bool)> {
+        let HeartbeatMark::Replaced { own_id, last, alternates } = self.heartbeat_marks.get(shared)? else {
+            return None;
+        };
+        let own = InstanceKey { node: shared.node.clone(), id: own_id.clone() };
+        let is_expected = now.since(*last) <= pace_max(self.heartbeats.get(shared)?.ttl);
+        (is_expected && self.catalog.instance(&own).is_none()).then_some((own_id, *alternates))
+    }
+
+    /// Records that a registration gives an instance with an inferred heartbeat another address or port.
+    pub(super) fn record_replacement(&mut self, w: &Writer, before: &Instance, after: &Service) {
+        if (&before.service.address, before.service.port) == (&after.address, after.port) {
+            return;
+        }
+        let key = before.key();
+        let Some((heartbeat, own)) = self.heartbeats.get(&key).zip(own_id(&before.service)) else { return };
+        if !self.infers_heartbeat(&key) || !self.members.contains(&key.node) {
+            return;
+        }
+        let alternates = match self.heartbeat_marks.get(&key).zip(self.replaced(&key, w.time)) {
+            // With more than two machines, the first one that was replaced is awaited.
+            Some((_, (awaited, _))) if Some(awaited) != own_id(after).as_ref() => return,
+            Some((HeartbeatMark::Replaced { last, .. }, _)) => w.time.since(*last) >= pace_min(heartbeat.ttl),
+            _ => false,
+        };
+        let mark = HeartbeatMark::Replaced { own_id: own, last: heartbeat.last, alternates };
+        self.heartbeat_marks.put(key, mark);
+    }
+
+    /// Records a registration with this time to live. `repeated` is true if it equals the one before.
+    pub(super) fn record_heartbeat(
+        &mut self,
+        w: &Writer,
+        key: InstanceKey,
+        ttl: Option<Ttl>,
+        repeated: bool,
+    ) {
+        let has_checks = self.health.of(&key.node, Some(&key.id)).any(|check| !check.implicit);
+        let Some(ttl) = ttl.filter(|_| !has_checks) else {
+            self.forget_heartbeat(&key);
+            return;
+        };
+        let before = self.heartbeats.get(&key).copied().filter(|heartbeat| heartbeat.ttl == ttl);
+        let pace = match self.heartbeat_marks.get(&key) {
+            Some(HeartbeatMark::Pace(pace)) => Some(*pace),
+            Some(HeartbeatMark::Replaced { .. } | HeartbeatMark::Lapsed) | None => None,
+        };
+        let (row, pace) = match before {
+            Some(before) if repeated && !before.is_established() && self.infers_heartbeat(&key) => {
+                before.after_inferred_repeat(w.time, pace)
+            }
+            // An instance with established heartbeats keeps them when it is registered with other content.
+            Some(before) if repeated || before.is_established() => {
+                (before.after_repeat(w.time, self.heartbeat_gap_min(ttl)), None)
+            }
+            _ => (Heartbeat { last: w.time, repeats: 0, ttl }, None),
+        };
+        match (pace, self.heartbeat_marks.get(&key)) {
+            (Some(pace), _) => drop(self.heartbeat_marks.put(key.clone(), HeartbeatMark::Pace(pace))),
+            (None, Some(HeartbeatMark::Pace(_) | HeartbeatMark::Lapsed)) => {
+                drop(self.heartbeat_marks.remove(&key))
+            }
+            (None, Some(HeartbeatMark::Replaced { .. }) | None) => {}
+        }
+        let since = self.record_repeat(w.time, &key.node, HostRowId::Instance(key.id.clone()));
+        let end = since.filter(|_| row.is_established()).map(|since| since.after(ttl));
+        self.deadlines.set_or_clear(DeadlineKey::Heartbeat(key.clone()), end);
+        self.heartbeats.put(key, row);
+    }
+
+    /// Ends a heartbeat whose time to live has passed since the last repeat.
+    pub(super) fn expire_heartbeat(&mut self, w: &mut Writer, key: InstanceKey) {
+        if self.is_held_with_host(&key) {
+            let row = self.heartbeats.get(&key).expect("a heartbeat's deadline is removed with it");
+            let at = w.time.after(row.ttl);
+            self.deadlines.set(DeadlineKey::Heartbeat(key), at);
+        } else if self.infers_heartbeat(&key)
+            && self.catalog.instance(&key).is_some_and(|row| row.service.port != 0)
+        {
+            self.heartbeat_marks.put(key, HeartbeatMark::Lapsed);
+        } else {
+            self.remove_expired_instance(w, &key);
+            self.remove_node_if_unused(w, &key.node);
+        }
+    }
+
+    /// Removes a lapsed instance whose port is closed. Returns false if it has registered again meanwhile.
+    pub(super) fn remove_lapsed_instance(&mut self, w: &mut Writer, key: &InstanceKey) -> bool {
+        let has_lapsed = self.has_lapsed(key);
+        if has_lapsed {
+            self.remove_expired_instance(w, key);
+            self.remove_node_if_unused(w, &key.node);
+        }
+        has_lapsed
+    }
+
+    pub(super) fn has_lapsed(&self, key: &InstanceKey) -> bool {
+        self.heartbeat_marks.get(key) == Some(&HeartbeatMark::Lapsed)
+    }
+
+    fn infers_heartbeat(&self, key: &InstanceKey) -> bool {
+        self.has(Feature::InferredHeartbeats)
+            && self.catalog.instance(key).is_some_and(|row| !row.details.has_stated_heartbeat)
+    }
+
+    /// Shortest gap between two heartbeats with this time to live. It is at most half of that, so that one of
+    /// any series of timely repeats comes neither too early nor too late.
+    fn heartbeat_gap_min(&self, ttl: Ttl) -> Ttl {
+        let is_short = self.had(replay::SHORT_HEARTBEATS_COUNT) && ttl.0 < 2 * HEARTBEAT_GAP_MIN.0;
+        if is_short { Ttl(ttl.0.div_ceil(4)) } else { HEARTBEAT_GAP_MIN }
+    }
+
+    /// True if the repeats of an instance's registration have become a lease.
+    pub(super) fn lives_by_heartbeats(&self, key: &InstanceKey) -> bool {
+        self.heartbeats.get(key).is_some_and(|heartbeat| heartbeat.is_established())
+    }
+
+    pub(super) fn forget_heartbeat(&mut self, key: &InstanceKey) {
+        if self.heartbeats.remove(key).is_some() {
+            self.heartbeat_marks.remove(key);
+        }
+        self.forget_mark(&key.node, HostRowId::Instance(key.id.clone()));
+        self.deadlines.clear(&DeadlineKey::Heartbeat(key.clone()));
+    }
+}
+
+impl Heartbeat {
+    fn is_established(self) -> bool {
+        self.repeats >= HEARTBEATS_MIN
+    }
+
+    /// Row after a repeat of a stated or established heartbeat.
+    fn after_repeat(self, now: Time, gap_min: Ttl) -> Self {
+        let gap = now.since(self.last);
+        if gap < gap_min {
+            self
+        } else if gap <= self.ttl || self.is_established() {
+            // A late repeat still counts if its lease hasn't ended yet.
+            Self { last: now, repeats: self.repeats.saturating_add(1), ..self }
+        } else {
+            Self { last: now, repeats: 0, ..self }
+        }
+    }
+
+    /// Row and pace after a repeat that may become a heartbeat. A gap counts if it is within a quarter of the one before,
+    /// which the growing pauses between retries are not.
+    fn after_inferred_repeat(self, now: Time, pace: Option<Ttl>) -> (Self, Option<Ttl>) {
+        let gap = now.since(self.last);
+        if gap < pace_min(self.ttl) {
+            return (self, pace);
+        }
+        let is_timely = gap <= pace_max(self.ttl);
+        let is_even = is_timely && pace.is_some_and(|pace| pace.0.abs_diff(gap.0) <= pace.max(gap).0 / 4);
+        let row = Self { last: now, repeats: if is_even { self.repeats + 1 } else { 0 }, ..self };
+        (row, (is_timely && !row.is_established()).then_some(gap))
+    }
+}
+
+/// Shortest gap between inferred heartbeats. With a TTL of 30 s, those of 2 s count although their delays vary.
+fn pace_min(ttl: Ttl) -> Ttl {
+    Ttl(ttl.0 / 20)
+}
+
+/// Longest gap between inferred heartbeats: half of the TTL, and time for the request.
+fn pace_max(ttl: Ttl) -> Ttl {
+    Ttl(ttl.0 / 2 + ttl.0 / 30)
+}
+
+/// Id that tells an instance from others of its service. `None` unless it has the default id.
+fn own_id(Service { id, name, address, port, .. }: &Service) -> Option<InstanceId> {
+    let own = || InstanceId::parse(&format!("{name}-{address}-{port}")).ok();
+    (id.as_str() == name.as_str() && !address.is_empty()).then(own).flatten()
+}
+
+impl Stamped for Heartbeat {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
+impl Stamped for HeartbeatMark {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
