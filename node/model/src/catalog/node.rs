@@ -8,7 +8,8 @@ use spine_core::{
 };
 
 use super::{
-    CheckBody, DetailedCheck, InvalidDefinition, LocalityBody, ServiceBody, check::status, optional, text_map,
+    CheckBody, DetailedCheck, InvalidDefinition, LocalityBody, ServiceBody, check::status, optional, refuse,
+    text_map,
 };
 use crate::{Ignored, NoEffect, Reader, Unread, wire::monitor, with_any_fields};
 
@@ -100,6 +101,8 @@ impl CatalogCheckBody {
         if !self.node.is_empty() && self.node != node.as_str() {
             return Err(InvalidDefinition::OtherNode { check: self.node.clone(), node: node.to_string() });
         }
+        // Its status would never follow the session.
+        refuse([(self.kind == "session", "checks of the type \"session\"")])?;
         let mut details = CheckDetails::default();
         details.monitor_kind = self.kind.as_str().into();
         if !self.definition.is_empty() {
