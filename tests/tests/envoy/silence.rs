@@ -1,4 +1,5 @@
-//! Silent requests, web sockets and gRPC streams end only at a configured idle timeout.
+//! Silent requests, web sockets and gRPC streams end only at a configured idle timeout. A gateway has one for
+//! requests.
 
 use std::{
     net::SocketAddr,
@@ -42,7 +43,9 @@ fn silence_has_no_limit_but_the_configured_ones() {
         let dump = http::get(&format!("http://{admin}/config_dump?resource=dynamic_route_configs"));
         let dump = dump.unwrap().text().unwrap();
         let routes = dump.matches(r#""route": {"#).count();
-        assert!(routes > 0 && dump.matches(r#""idle_timeout": "0s""#).count() == routes, "{dump}");
+        let count = |time: &str| dump.matches(&format!(r#""idle_timeout": "{time}""#)).count();
+        let limited = usize::from(admin == admins[3]);
+        assert!(routes > limited && (count("0s"), count("300s")) == (routes - limited, limited), "{dump}");
     }
 
     let set_local = |millis| {

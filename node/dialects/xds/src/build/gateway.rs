@@ -6,6 +6,7 @@
 mod ambiguous;
 mod guards;
 mod mount;
+mod silence;
 
 use std::{
     cmp::Reverse,
@@ -137,8 +138,8 @@ impl GatewayConfig<'_> {
         snapshot: &mut Snapshot,
     ) -> Result<Vec<Route>, String> {
         let mount = Mount { outer: route.path(), inner: route.rewritten_path() };
-        let own = &self.destination(route)?.routes;
-        mount.check(own)?;
+        let own = silence::limited(self.destination(route)?);
+        mount.check(&own)?;
         let enabled = guards.add(route, self, snapshot)?;
         let mounted = own.iter().flat_map(|route| mount.apply(route));
         let guarded = mounted.map(|mut mounted| {

@@ -25,6 +25,11 @@ pub(super) fn route(plain: &Route) -> Route {
     route
 }
 
+/// True if only `WebSocket`s take a route.
+pub(super) fn is_route(route: &Route) -> bool {
+    route.r#match.as_ref().is_some_and(|condition| condition.headers.contains(&header_present("upgrade")))
+}
+
 fn name(plain: &str) -> String {
     with_part(plain, '+', "websocket")
 }
