@@ -278,6 +278,22 @@ fn a_second_service_reaches_servers_without_a_quorum() {
 }
 
 #[test]
+fn the_notes_name_each_server_for_stale_readers() {
+    let place = tempfile::tempdir().unwrap();
+    assert_eq!(
+        Release::render(place.path(), "").spec("Service", "spine-peers")["publishNotReadyAddresses"],
+        true
+    );
+    let mut install = Command::new(compat::helm());
+    install.args(["install", "--dry-run=client", "--namespace=shop", "spine"]);
+    let printed = output(install.arg(repository().join("deploy/helm/spine")));
+    let (_, notes) = printed.split_once("NOTES:").unwrap();
+    for pod in 0..3 {
+        assert!(notes.contains(&format!("spine-{pod}.spine-peers.shop.svc.cluster.local")), "{notes}");
+    }
+}
+
+#[test]
 fn the_usual_values_adapt_the_pods() {
     let place = tempfile::tempdir().unwrap();
     let release = Release::render(

@@ -19,8 +19,8 @@ spec:
     - { name: dns-tcp, port: 8600 }
     - { name: dns-udp, port: 8600, protocol: UDP }
 ---
-# Without a quorum no server is ready, but DNS and stale reads still work. This address also leads to servers that are
-# restarting, so clients should use it only when the first one fails.
+# Without a quorum no server is ready, but DNS and stale reads still work. This address also leads to dead servers, so
+# it is only for clients that need an IP address, such as CoreDNS. Others try the names below in turn.
 apiVersion: v1
 kind: Service
 metadata:
@@ -37,7 +37,7 @@ spec:
     - { name: dns-tcp, port: 8600 }
     - { name: dns-udp, port: 8600, protocol: UDP }
 ---
-# A name for each server. Servers must find each other before they are ready.
+# A name for each server. Servers must find each other before they are ready, and stale readers must find them.
 apiVersion: v1
 kind: Service
 metadata:
