@@ -42,7 +42,7 @@ pub enum Topic {
     Everything,
     /// User events. [`Events::follow`](crate::Events::follow) returns their content.
     UserEvents,
-    /// The split of a service. [`Mesh::get_split`](crate::Mesh::get_split) returns it.
+    /// The split of a service, and its subsets. [`Mesh::get_split`](crate::Mesh::get_split) returns the split.
     Split(String),
     /// The instances of a service in the copy of a link. Events only say that they have changed.
     CopiedService {

@@ -3,13 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::{v1, version::will_do};
-
-/// Key in the metadata of a split. With the value `true`, the names of its subsets are versions for lookups.
-pub const LOOKUPS: &str = "spine-lookups";
-/// Key in the metadata of a split. With the value `true`, the split doesn't outlive its versions: while none with a share
-/// has a registered instance, the versions that it doesn't name get the calls.
-pub const ENDS_WITH_VERSIONS: &str = "spine-ends-with-versions";
+use crate::{
+    v1::{self, chain_node::Kind},
+    version::will_do,
+};
 
 /// Greatest weight of an instance.
 const WEIGHT_MAX: f64 = 65_535.0;
@@ -39,7 +36,7 @@ pub enum SharedVersions {
 pub struct SplitState {
     /// State of the versions that have a share.
     pub shared: SharedVersions,
-    /// True if the split [ends with its versions](ENDS_WITH_VERSIONS), and one that it doesn't name is healthy.
+    /// True if a version that the split doesn't name is healthy.
     pub has_successor: bool,
 }
 
@@ -67,9 +64,23 @@ pub fn receivers(caller: Caller, SplitState { shared, has_successor }: SplitStat
     }
 }
 
-/// True if the metadata of a split has [`ENDS_WITH_VERSIONS`].
-pub fn ends_with_versions(meta: &BTreeMap<String, String>) -> bool {
-    meta.get(ENDS_WITH_VERSIONS).is_some_and(|value| value == "true")
+/// Version that the filter of a subset selects. `None` if it does anything but compare the metadata `version` or the
+/// tags with one version.
+pub fn version_of(filter: &str) -> Option<&str> {
+    let mut versions = filter.split(" or ").map(compared_version);
+    let first = versions.next()??;
+    versions.all(|other| other.is_some_and(|other| will_do(other, first))).then_some(first)
+}
+
+fn compared_version(test: &str) -> Option<&str> {
+    let test = test.trim().trim_matches(['(', ')']).trim();
+    let after = |field, operator| test.strip_prefix(field)?.trim_start().strip_prefix(operator);
+    let value = after("Service.Meta.version", "==")
+        .or_else(|| after("Service.Tags", "contains "))
+        .or_else(|| test.strip_suffix("Service.Tags")?.trim_end().strip_suffix(" in"))?;
+    let version = value.trim().trim_matches(['"', '`']);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
+    (!version.is_empty() && version.chars().all(is_plain)).then_some(version)
 }
 
 impl SharedVersions {
@@ -83,28 +94,47 @@ impl SharedVersions {
     }
 }
 
-/// Shares of a service's versions in its lookups.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct VersionShares {
-    /// Percent of each named version, also if it is 0.
-    percents: Vec<(String, f64)>,
-    ends_with_versions: bool,
-}
+/// Shares of a service's versions in its lookups, in hundredths of a percent. A named version may have 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VersionShares(pub BTreeMap<String, u32>);
 
 impl VersionShares {
-    /// Shares of a split. There are none unless it holds for lookups.
-    pub fn of(split: &v1::ServiceSplit) -> Self {
-        if split.meta.get(LOOKUPS).is_none_or(|value| value != "true") {
-            return Self::default();
+    /// Shares of a split, each with the filter of its subset, or `None` if it leads to another service. There are none
+    /// unless each [selects a version](version_of): lookups can't tell the instances of other subsets.
+    pub fn of<'a>(shares: impl IntoIterator<Item = (Option<&'a str>, u32)>) -> Self {
+        let mut versions = BTreeMap::<String, u32>::new();
+        for (filter, share) in shares {
+            let Some(version) = filter.and_then(version_of) else { return Self::default() };
+            let sum = versions.entry(version.to_owned()).or_default();
+            *sum = sum.saturating_add(share);
         }
-        let shares = split.shares.iter().filter(|share| {
-            let is_own = share.service.is_empty() || share.service.eq_ignore_ascii_case(&split.service);
-            is_own && !share.subset.is_empty()
-        });
-        Self {
-            percents: shares.map(|share| (share.subset.clone(), share.percent)).collect(),
-            ends_with_versions: ends_with_versions(&split.meta),
-        }
+        Self(versions)
+    }
+
+    /// Shares of the split in a service's discovery chain.
+    pub fn of_chain(service: &str, chain: &v1::GetDiscoveryChainResponse) -> Self {
+        let node = |id: &String| chain.nodes.get(id)?.kind.as_ref();
+        let unrouted = match node(&chain.start_node) {
+            // The last route takes the requests that the configured ones leave.
+            Some(Kind::Router(router)) => router.routes.last().and_then(|route| node(&route.next_node)),
+            start => start,
+        };
+        let Some(Kind::Splitter(splitter)) = unrouted else { return Self::default() };
+        let filter = |id| {
+            let Kind::Resolver(resolver) = node(id)? else { return None };
+            let target = chain.targets.get(&resolver.target)?;
+            target.service.eq_ignore_ascii_case(service).then_some(target.filter.as_str())
+        };
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to 100")]
+        let hundredths = |percent: f64| (percent * 100.0).round() as u32;
+        Self::of(splitter.shares.iter().map(|share| (filter(&share.next_node), hundredths(share.percent))))
+    }
+
+    /// True if an instance with this version and these tags has the share 0, and no other one.
+    pub fn is_zero_for<'a>(&self, labels: impl Iterator<Item = &'a str>) -> bool {
+        let shares =
+            labels.flat_map(|label| self.0.iter().filter(move |(version, _)| will_do(label, version)));
+        shares.map(|(_, share)| *share).max() == Some(0)
     }
 
     /// True if all instances keep their weights.
@@ -112,8 +142,8 @@ impl VersionShares {
         self.with_share().next().is_none()
     }
 
-    fn with_share(&self) -> impl Iterator<Item = &(String, f64)> {
-        self.percents.iter().filter(|(_, percent)| *percent > 0.0)
+    fn with_share(&self) -> impl Iterator<Item = (&String, &u32)> {
+        self.0.iter().filter(|(_, share)| **share > 0)
     }
 
     /// Gives healthy instances the weights by which each version gets its share, and leaves out those without a
@@ -136,23 +166,23 @@ impl VersionShares {
             labels.any(|label| will_do(label, version))
         };
         let mut percents = vec![0.0; instances.len()];
-        for (version, percent) in self.with_share() {
+        for (version, share) in self.with_share() {
             let weight = |it: &(v1::ResolvedTarget, &[T])| {
                 if has_version(it, version) { f64::from(it.0.weight) } else { 0.0 }
             };
             let total = instances.iter().map(weight).sum::<f64>().max(1.0);
             for (own, instance) in percents.iter_mut().zip(&instances) {
-                *own += percent * weight(instance) / total;
+                *own += f64::from(*share) * weight(instance) / total;
             }
         }
         let greatest = percents.iter().copied().fold(0.0, f64::max);
-        let is_unnamed = |it: &_| !self.percents.iter().any(|(version, _)| has_version(it, version));
+        let is_unnamed = |it: &_| !self.0.keys().any(|version| has_version(it, version));
         let is_registered = !self.is_empty()
             && ({ other_labels }.any(|label| self.with_share().any(|(version, _)| will_do(label, version)))
                 || instances.iter().any(|it| self.with_share().any(|(version, _)| has_version(it, version))));
         let state = SplitState {
             shared: SharedVersions::of(greatest > 0.0, is_registered),
-            has_successor: self.ends_with_versions && instances.iter().any(is_unnamed),
+            has_successor: instances.iter().any(is_unnamed),
         };
         let targets = match receivers(Caller::Client, state) {
             Receivers::Shares => instances.into_iter().map(|(target, _)| target),
@@ -174,30 +204,31 @@ impl VersionShares {
 mod tests {
     use super::*;
 
-    fn weights(shares: &[(&str, f64)], instances: &[(&str, &[&str], u32)]) -> Vec<u32> {
-        let percents = shares.iter().map(|(name, percent)| ((*name).to_owned(), *percent)).collect();
-        let shares = VersionShares { percents, ends_with_versions: false };
+    fn shares(shares: &[(&str, u32)]) -> VersionShares {
+        VersionShares(shares.iter().map(|(name, percent)| ((*name).to_owned(), percent * 100)).collect())
+    }
+
+    fn weights(percents: &[(&str, u32)], instances: &[(&str, &[&str], u32)]) -> Vec<u32> {
         let instances = instances.iter().map(|(version, tags, weight)| {
             (v1::ResolvedTarget { version: (*version).into(), weight: *weight, ..Default::default() }, *tags)
         });
-        shares.apply(instances.collect()).iter().map(|target| target.weight).collect()
+        shares(percents).apply(instances.collect()).iter().map(|target| target.weight).collect()
     }
 
     #[test]
     fn a_version_gets_its_share_however_many_instances_it_has() {
         let instances: [(&str, &[&str], u32); 4] =
             [("1", &[], 3), ("", &["v1"], 1), ("v2", &[], 9), ("v3", &[], 1)];
-        assert_eq!(weights(&[("v1", 80.0), ("v2", 20.0)], &instances), [65_535, 21_845, 21_845]);
-        assert_eq!(weights(&[("v2", 1.0), ("v4", 99.0)], &instances), [65_535]);
-        assert_eq!(weights(&[("v4", 100.0)], &instances), [3, 1, 9, 1]);
+        assert_eq!(weights(&[("v1", 80), ("v2", 20)], &instances), [65_535, 21_845, 21_845]);
+        assert_eq!(weights(&[("v2", 1), ("v4", 99)], &instances), [65_535]);
+        assert_eq!(weights(&[("v4", 100)], &instances), [3, 1, 9, 1]);
     }
 
     #[test]
-    fn only_a_split_that_says_so_holds_for_lookups() {
-        let share = v1::SplitShare { percent: 100.0, subset: "v1".into(), ..Default::default() };
-        let mut split = v1::ServiceSplit { shares: vec![share], ..Default::default() };
-        assert!(VersionShares::of(&split).is_empty());
-        split.meta.insert(LOOKUPS.into(), "true".into());
-        assert!(!VersionShares::of(&split).is_empty());
+    fn an_instance_has_the_share_0_only_if_the_split_says_so() {
+        let shares = shares(&[("v1", 100), ("v2", 0)]);
+        let is_zero = |labels: &[&str]| shares.is_zero_for(labels.iter().copied());
+        assert!(is_zero(&["2"]) && is_zero(&["eu", "v2"]));
+        assert!(!is_zero(&["v1"]) && !is_zero(&["v2", "v1"]) && !is_zero(&["v3"]) && !is_zero(&[]));
     }
 }

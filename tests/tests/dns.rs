@@ -278,7 +278,7 @@ fn haproxy_follows_places() {
     namespace::sealed("haproxy_follows_places", || {
         let (server, address) = (SpineProcess::dev(), free_address());
         let configuration = format!(
-            "resolvers spine\n  nameserver local 127.0.0.1:8600\n  accepted_payload_size 8192\n  hold valid 1s\n\
+            "resolvers spine\n  nameserver local 127.0.0.1:8600\n  accepted_payload_size 8192\n  hold valid 1s\n  hold nx 1s\n\
              defaults\n  mode http\n  timeout connect 5s\n  timeout client 10s\n  timeout server 10s\n\
              listen web\n  bind {address}\n  balance roundrobin\n\
              \x20 server-template web 10 _web._tcp.service.consul resolvers spine resolve-prefer ipv4 init-addr none\n"

@@ -22,7 +22,7 @@
 //! An instance that fails three times in a row gets no requests for 30 seconds, whatever its checks say
 //! ([`BreakerPolicy`]). It then gets one request as a probe.
 //!
-//! A resolver without a version follows a split that holds for lookups, as `spine rollout` makes one: each version
+//! A resolver without a version follows a split between versions, as `spine split` makes one: each version
 //! gets its share, and [`Resolver::targets`] has the weights for that.
 //!
 //! For gRPC, [`Balanced`] is a tower service that sends each request to the instance that `pick` returns, and

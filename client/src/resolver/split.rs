@@ -95,8 +95,8 @@ impl Follower {
             // It begins before the read, so that no change is missed.
             None => self.client.watch.topics([Topic::Split(self.service.clone())]).start().await?,
         };
-        let split = self.client.mesh.get_split(&self.service).await?;
+        let chain = self.client.mesh.discovery_chain(&self.service).await?;
         self.watch = Some(watch);
-        Ok(split.as_ref().map_or_default(VersionShares::of))
+        Ok(VersionShares::of_chain(&self.service, &chain))
     }
 }

@@ -113,7 +113,6 @@ impl Rollout {
         let Some(last) = steps.last().copied() else {
             return Ok(writeln!(streams.out, "{} has {} % already", progress.to, progress.percent)?);
         };
-        say(streams.err, &format!("note: {}", entries::unsteered(true)));
         let mut signals = Signals::of(&[Signal::INT, Signal::TERM, Signal::HUP])?;
         let outcome = self.advance(&cluster, &progress, &steps, &mut signals, streams).await;
         let ending = async {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use spine_client::{Client, Error, Mesh, proto as v1};
 use spine_model::config_entry::{Editable, Resolver, Splitter, edit::check_sum};
-use spine_proto::split::ends_with_versions;
+use spine_proto::split::version_of;
 
 use self::{
     entries::{Share, subset},
@@ -37,10 +37,6 @@ pub struct Split {
     /// Set the protocol of the service. Requests can only be split once it has one of these
     #[arg(long, value_parser = ["http", "http2", "grpc"], requires = "shares")]
     protocol: Option<String>,
-    /// Let the shares also hold for the lookups of Spine's Rust and Python clients. With =false, only for the mesh
-    /// [default: as before; false for a new split]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "shares")]
-    lookups: Option<bool>,
     /// End the split, so that all instances get requests by their weights
     #[arg(long, conflicts_with = "shares")]
     clear: bool,
@@ -99,16 +95,14 @@ impl Split {
         splitter: &Splitter,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        if entries::steers_lookups(splitter) {
-            writeln!(streams.err, "note: the shares also hold for the lookups of Spine's clients")?;
-        }
         if splitter.splits.is_empty() {
             return Ok(());
         }
+        if entries::version_shares(&client.mesh, &self.service).await?.is_empty() {
+            writeln!(streams.err, "note: {}", entries::ONLY_IN_MESH)?;
+        }
         let versions = Versions::read(client, &self.service, &entries::shares(splitter)).await?;
-        if ends_with_versions(&splitter.meta)
-            && versions.and_then(|it| it.fallback) == Some(Fallback::Successors)
-        {
+        if versions.and_then(|it| it.fallback) == Some(Fallback::Successors) {
             let note =
                 "no version with a share is registered, so those that the split doesn't name get the calls";
             writeln!(streams.err, "note: {note}")?;
@@ -159,12 +153,12 @@ impl Split {
     async fn write(&self, client: &Client, streams: &mut Streams<'_>) -> Result<u64, Failure> {
         let (mesh, service) = (&client.mesh, &self.service);
         let mut splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
-        let steers_lookups = self.lookups.unwrap_or(entries::steers_lookups(&splitter.content));
         self.warn_of_empty_versions(client, streams).await?;
-        entries::ensure_protocol(client, service, self.protocol.as_deref(), steers_lookups, streams).await?;
-        entries::add_subsets(mesh, service, &self.shares).await?;
-        entries::set_shares(&mut splitter.content, &self.shares);
-        entries::set_lookups(&mut splitter.content, steers_lookups);
+        entries::ensure_protocol(client, service, self.protocol.as_deref(), streams).await?;
+        let resolver = entries::add_subsets(mesh, service, &self.shares).await?;
+        entries::set_shares(&mut splitter.content, &self.shares, |version| {
+            entries::filter_in(&resolver, version)
+        });
         let ends_rollout = splitter.content.meta.remove(rollout::PROGRESS).is_some();
         let index = splitter.store(mesh).await?;
 
@@ -172,14 +166,15 @@ impl Split {
             Vec::from_iter(ends_rollout.then(|| format!("note: this ends the rollout of {service}")));
         if let Some(warning) = self.unknown_service(client).await {
             lines.push(format!("warning: {warning}"));
-        } else if !steers_lookups && entries::has_sidecars(client, service).await == Some(false) {
-            lines.push(format!(
-                "warning: no instance of {service} has a sidecar, so this steers only gRPC clients with xDS"
-            ));
         }
-        lines.push(format!("note: {}", entries::unsteered(steers_lookups)));
-        // A closed pipe must not stop the command.
-        let _ = writeln!(streams.err, "{}", lines.join("\n"));
+        let is_version = |share: &Share| version_of(&entries::filter_in(&resolver, &share.version)).is_some();
+        if !self.shares.iter().all(is_version) {
+            lines.push(format!("warning: {}", entries::ONLY_IN_MESH));
+        }
+        for line in lines {
+            // A closed pipe must not stop the command.
+            let _ = writeln!(streams.err, "{line}");
+        }
         Ok(index)
     }
 

@@ -1,6 +1,8 @@
 //! `spine upgrade`: shows the status of an upgrade and makes it final. Until then, the servers can go back to
 //! the older release.
 
+mod splits;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -50,7 +52,15 @@ impl Upgrade {
         match self.command {
             UpgradeCommand::Status => {
                 let status = client.admin.upgrade_status().await?;
-                let report = UpgradeReport { refused_readers, ..status.into() };
+                let changed_splits = match splits::changes(&client.mesh, status.rules).await {
+                    Ok(changes) => changes,
+                    Err(failure) => {
+                        let cause = failure.line().unwrap_or_default();
+                        writeln!(streams.err, "warning: the splits weren't checked: {cause}")?;
+                        Vec::new()
+                    }
+                };
+                let report = UpgradeReport { refused_readers, changed_splits, ..status.into() };
                 print_report(streams, self.printing.output, &report)?;
                 // Upgraded servers refuse growth beyond their memory as soon as they are a majority.
                 let unchecked =
@@ -107,6 +117,9 @@ struct UpgradeReport {
     /// Readers that public discovery will refuse. `None` if the cluster keeps its mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     refused_readers: Option<Vec<String>>,
+    /// Stored splits whose effect changes with each upgraded server and client, before the upgrade is final.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    changed_splits: Vec<String>,
 }
 
 impl From<v1::UpgradeStatusResponse> for UpgradeReport {
@@ -119,6 +132,7 @@ impl From<v1::UpgradeStatusResponse> for UpgradeReport {
             held_by: status.held_by,
             corrections: corrections(status.rules, status.next_rules),
             refused_readers: None,
+            changed_splits: Vec::new(),
         }
     }
 }
@@ -131,6 +145,7 @@ impl Report for UpgradeReport {
             facts.push(Fact::new("readers checked", "only those of upgraded servers, since their start"));
             facts.extend(readers.iter().map(|reader| Fact::new("will be refused", reader)));
         }
+        facts.extend(self.changed_splits.iter().map(|change| Fact::new("with this release", change)));
         if self.r#final {
             facts.push(Fact::new("upgrade", "final"));
             return facts;

@@ -36,7 +36,10 @@ use spine_core::{Endpoint, Index, InstanceKey, NodeName, ServiceName, WallTime};
 
 pub use self::follower::Follower;
 pub(crate) use self::publisher::PublisherSlot;
-use crate::registry::{Context, Credential, Error, Registry};
+use crate::{
+    registry::{Context, Credential, Error, Registry},
+    shares::VersionShares,
+};
 
 /// Services of a subscription, by names in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -155,6 +158,8 @@ pub struct ListUpdate {
     pub instances: Vec<SentInstance>,
     /// Set if the list is complete with this piece.
     pub head: Option<ListHead>,
+    /// Shares of the service's versions. Only a complete list in the [stored form](Form::Stored) has them.
+    pub shares: VersionShares,
 }
 
 /// Properties of a complete list.

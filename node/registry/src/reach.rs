@@ -18,12 +18,9 @@ use std::{
 
 use spine_core::{
     Endpoint, Status,
-    stored::{ChainNode, ChainResolver, ChainSplit, ChainTarget, ConfigEntry, DiscoveryChain},
+    stored::{ChainNode, ChainResolver, ChainSplit, ChainTarget, DiscoveryChain},
 };
-use spine_model::{
-    config_entry::{Editable, Splitter},
-    filter::SubsetFilter,
-};
+use spine_model::filter::SubsetFilter;
 use spine_proto::split::{self, Caller, Receivers, SharedVersions, SplitState};
 
 /// Instances of the services in a chain: their proxies for Envoy, and themselves for gRPC clients.
@@ -123,11 +120,12 @@ impl<'a> Calls<'a> {
         selection
     }
 
-    /// Healthy instances of the versions that a splitter doesn't name. `None` unless its config entry lets it end with
-    /// its versions.
-    pub fn successors(self, entry: &ConfigEntry, splits: &'a [ChainSplit]) -> Option<Group> {
-        let ends_with_versions = split::ends_with_versions(&Splitter::parse(&entry.text).meta);
-        ends_with_versions.then(|| self.unnamed(&entry.name, splits))
+    /// Healthy instances of a service that belong to none of the subsets in its split. `None` if the split names none.
+    pub fn successors(self, service: &str, splits: &'a [ChainSplit]) -> Option<Group> {
+        let targets = splits.iter().filter_map(|split| self.targets(self.resolver_of(split)?).next());
+        let own: Vec<_> =
+            targets.filter(|target| target.target.to.service.eq_ignore_ascii_case(service)).collect();
+        own.iter().any(|target| !target.target.to.subset.is_empty()).then(|| self.unnamed(service, &own))
     }
 
     /// Resolver to which a share leads.
@@ -138,11 +136,9 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// Healthy instances of a service that belong to none of the subsets in its split.
-    fn unnamed(self, service: &str, splits: &'a [ChainSplit]) -> Group {
-        let targets = splits.iter().filter_map(|split| self.targets(self.resolver_of(split)?).next());
-        let own = targets.filter(|target| target.target.to.service.eq_ignore_ascii_case(service));
-        let Ok(named) = own.map(|it| SubsetFilter::compile(&it.subset.filter)).collect::<Result<Vec<_>, _>>()
+    fn unnamed(self, service: &str, named: &[&ChainTarget]) -> Group {
+        let Ok(named) =
+            named.iter().map(|it| SubsetFilter::compile(&it.subset.filter)).collect::<Result<Vec<_>, _>>()
         else {
             return Group::new();
         };

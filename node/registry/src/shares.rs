@@ -3,10 +3,12 @@
 use std::fmt;
 
 use spine_core::{
-    ChainOf, DiscoveryChain, ServiceName, ServiceSummary,
-    access::{Access, Need, Resource},
-    stored::{ChainNode, ChainOptions, ChainTarget, ServiceSplit, ServiceSubset},
+    Answer, ChainOf, ConfigKind, DiscoveryChain, OneConfigEntry, Query, Service, ServiceName, ServiceSummary,
+    State, Topic,
+    access::{Access, Need, Reader, Resource, Secrecy},
+    stored::{ChainNode, ChainOptions, ChainPart, ChainTarget, ConfigKey, ServiceSplit, ServiceSubset},
 };
+pub use spine_proto::split::VersionShares;
 
 use crate::View;
 
@@ -24,7 +26,7 @@ pub struct Shares {
     pub has_routes: bool,
 }
 
-/// Setting that decides the shares. Config entries apply to the mesh; other clients follow the weights.
+/// Setting that decides the shares. Config entries come before the weights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShareSource {
     /// Config entry `service-splitter`.
@@ -132,6 +134,56 @@ pub fn of(view: &View, datacenter: &str, service: &ServiceSummary) -> Option<Sha
     } else {
         Shares { source: ShareSource::Resolver, shares: vec![share(only, WHOLE)], has_routes }
     })
+}
+
+/// Shares of a service's versions in lookups. There are none in a link's copy, and for a sender who may not read the
+/// split. No refusal is logged.
+pub fn of_versions(view: &View, service: &ServiceName) -> VersionShares {
+    let need = Need::named(Access::Read, Resource::Service, service.as_str());
+    if view.link().is_some() || !view.would_allow(&need) {
+        return VersionShares::default();
+    }
+    view.ask(&SharesOfVersions(service)).map_or_default(|answer| answer.value)
+}
+
+/// Version and tags of an instance, by which a split finds it.
+pub fn labels(service: &Service) -> impl Iterator<Item = &str> {
+    service.tags.iter().chain(service.meta.get("version")).map(AsRef::as_ref)
+}
+
+/// Shares of a service's versions. It compiles no discovery chain, because each question of DNS asks it.
+pub(crate) struct SharesOfVersions<'a>(pub(crate) &'a ServiceName);
+
+impl Query for SharesOfVersions<'_> {
+    type Value = VersionShares;
+
+    fn ask(&self, state: &State) -> Answer<VersionShares> {
+        let name = self.0.as_str();
+        let entry = |kind| OneConfigEntry(ConfigKey::new(kind, name)).ask(state).value;
+        let mut value = VersionShares::default();
+        if let Some(splitter) = entry(ConfigKind::ServiceSplitter)
+            && let Some(resolver) = entry(ConfigKind::ServiceResolver)
+            && let (ChainPart::Splitter(splits), ChainPart::Resolver(resolver)) =
+                (&splitter.content.part, &resolver.content.part)
+        {
+            value = VersionShares::of(splits.iter().map(|ServiceSplit { weight, to }| {
+                let is_own = to.service.is_empty() || to.service.eq_ignore_ascii_case(name);
+                let subset = if to.subset.is_empty() { &resolver.default_subset } else { &to.subset };
+                (resolver.subsets.get(subset).filter(|_| is_own).map(|subset| &*subset.filter), *weight)
+            }));
+        }
+        Answer { value, index: state.index(), interest: vec![Topic::ConfigEntries], is_restricted: false }
+    }
+
+    fn restrict(&self, shares: VersionShares, reader: &Reader<'_>) -> Result<VersionShares, Need> {
+        OneConfigEntry(ConfigKey::new(ConfigKind::ServiceSplitter, self.0.as_str()))
+            .restrict(None, reader)?;
+        Ok(shares)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
 }
 
 fn by_weight(service: &ServiceSummary) -> Option<Vec<Share>> {

@@ -739,7 +739,7 @@ fn an_import_never_empties_a_key_for_its_spelling() {
 fn a_split_of_an_unknown_service_warns() {
     let site = Site::start();
     site.http("PUT /v1/agent/service/register", r#"{"Name": "api", "Tags": ["v1"]}"#);
-    assert!(!site.spine("split api v1=100 --protocol http --lookups").contains("warning"));
+    assert!(!site.spine("split api v1=100").contains("warning"));
     let said = site.spine("split api v11=100");
     assert!(said.contains("no instance of api has the version v11\nwarning: so all requests"), "{said}");
     let said = site.spine("split apii v1=100 --protocol http");

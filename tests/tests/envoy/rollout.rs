@@ -130,7 +130,7 @@ impl Drop for PythonCaller {
 #[test]
 fn without_a_mesh_the_clients_follow_a_rollout() {
     let (mesh, mut cluster) = Mesh::of_three();
-    mesh.spine("split api v1=100 --lookups").unwrap();
+    mesh.spine("split api v1=100").unwrap();
     let _applications = [version(&mesh, "v1", 0), version(&mesh, "v2", 0)];
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let starting = async { Client::connect(&cluster.grpc_of_all(0))?.resolver("api").start().await };
@@ -208,8 +208,6 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
     }
     assert_ends(start(&mesh, "last", "--to v2 --every 1s --check true", "step 1"), 0, "v2 has 100 % of api");
     assert_eq!(mesh.spine("rollout api --to v2").unwrap(), "v2 has 100 % already\n");
-    mesh.spine("split api v2=100 --lookups=false").unwrap();
-    assert!(mesh.spine("rollout api --to v2").unwrap_err().contains("but only in the mesh"));
 }
 
 #[test]
@@ -226,7 +224,7 @@ fn a_version_gains_traffic_only_with_enough_of_its_instances() {
             &json!({"Name": "api", "ID": id, "Port": 80, "Tags": [version], "Check": check}),
         );
     }
-    mesh.spine("split api v1=100 v2=0 --lookups").unwrap();
+    mesh.spine("split api v1=100 v2=0").unwrap();
     ids("v2").skip(1).for_each(|id| set("fail", &id));
     let short = start(&mesh, "short", "--to v2 --every 1s --ready-within 1s", "waiting, because");
     assert_ends(short, 1, "calls would reach 1 of the 4 instances that v2 has had");

@@ -134,7 +134,9 @@ def _lookup(name: str, version: str | None, datacenter: str | None) -> Operation
     healthy = passing(name, of_version(name, instances, version, answer.visibility))
     if is_plain and split.could_matter(healthy):
         with suppress(SpineError):
-            healthy = split.apply(split.shares_in(name, (yield split.request(name))), healthy, instances)
+            if split.has_split(answer := (yield split.request(name))):
+                shares = split.shares_in(name, answer, (yield split.subsets_request(name)))
+                healthy = split.apply(shares, healthy, instances)
     return choose(sharing(healthy)).url
 
 

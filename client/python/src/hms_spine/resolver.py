@@ -107,7 +107,9 @@ def _read_first_list(transport: Transport, service: Service, datacenter: str | N
         if following.needs_split(instances):
             with suppress(SpineError):
                 shares = transport.request(replace(split.request(service.name), timeout=_FIRST_READ_MAX))
-                service.learn_shares(split.shares_in(service.name, shares))
+                if split.has_split(shares):
+                    subsets = transport.request(replace(split.subsets_request(service.name), timeout=_FIRST_READ_MAX))
+                    service.learn_shares(split.shares_in(service.name, shares, subsets))
         following.learn(answer, instances)
     except Exception as error:
         # The thread logs it, if it lasts until the first use.
@@ -193,7 +195,10 @@ class _Follower:
             while True:
                 try:
                     response = self._transport.request(watch.ask(time.monotonic()), self._split_line)
-                    self._service.learn_shares(watch.answered(response))
+                    subsets = None
+                    if split.has_split(response):
+                        subsets = self._transport.request(split.subsets_request(self._service.name), self._split_line)
+                    self._service.learn_shares(watch.answered(response, subsets))
                 except Cut:
                     raise
                 except Exception:

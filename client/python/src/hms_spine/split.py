@@ -1,5 +1,6 @@
-"""Splits that give each version of a service a share of its lookups, as `spine rollout` makes them. Pure."""
+"""Splits that give each version of a service a share of its lookups, as `spine split` makes them. Pure."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from urllib.parse import quote
@@ -14,16 +15,13 @@ Shares = Mapping[str, float]
 #: Seconds for which a resolver lets a new version wait for the first read of the split.
 FIRST_READ_MAX = 2.0
 
-# Key in the metadata of a split. With the value `true`, the names of its subsets are versions for lookups.
-_LOOKUPS = "spine-lookups"
-# The same for a split that doesn't outlive its versions.
-_ENDS_WITH_VERSIONS = "spine-ends-with-versions"
+# Comparison of the metadata `version` or the tags with a version.
+_VERSION = r"""["`]*([A-Za-z0-9._+-]+)["`]*"""
+_COMPARISON = re.compile(
+    rf"(?:Service\.Meta\.version\s*==|Service\.Tags\s*contains )\s*{_VERSION}|{_VERSION}\s* in\s*Service\.Tags"
+)
 # Weight of an instance for each percent of the calls.
 _WEIGHT_PER_PERCENT = 1_000_000
-
-
-class _EndingShares(dict[str, float]):
-    """Shares that end with their versions: then the versions that they don't name get the calls."""
 
 
 def request(name: str) -> Request:
@@ -31,31 +29,52 @@ def request(name: str) -> Request:
     return Request("GET", f"/v1/config/service-splitter/{quote(name, safe='')}")
 
 
+def subsets_request(name: str) -> Request:
+    """Creates the request for the subsets of a service. It follows a response to `request` that `has_split`."""
+    return Request("GET", f"/v1/config/service-resolver/{quote(name, safe='')}")
+
+
+def has_split(answer: Answer) -> bool:
+    """Returns true unless the response to `request` says that the split is missing or forbidden."""
+    return answer.status == 200
+
+
 def could_matter(instances: Sequence[Instance]) -> bool:
     """Returns true if the instances differ in their version or their tags. Otherwise no split is read."""
     return len({(instance.version, instance.tags) for instance in instances}) > 1
 
 
-def shares_in(name: str, answer: Answer) -> Shares:
-    """Decodes the response to `request`. There are no shares if the split is missing, forbidden or unreadable."""
+def shares_in(name: str, split: Answer, subsets: Answer) -> Shares:
+    """Decodes the responses to both requests. There are no shares unless each subset is a version of the service."""
     try:
-        entry = answer.done().json()
-        meta = entry.get("Meta") or {}
-        if meta.get(_LOOKUPS) != "true":
-            return {}
-        own = (split for split in entry["Splits"] if (split.get("Service") or name).lower() == name.lower())
-        named = (split for split in own if split.get("ServiceSubset"))
-        shares = {split["ServiceSubset"]: float(split.get("Weight") or 0) for split in named}
-        return _EndingShares(shares) if meta.get(_ENDS_WITH_VERSIONS) == "true" else shares
+        resolver = subsets.done().json()
+        shares: dict[str, float] = {}
+        for share in split.done().json()["Splits"]:
+            subset = resolver["Subsets"][share.get("ServiceSubset") or resolver["DefaultSubset"]]
+            version = version_of(subset["Filter"])
+            if version is None or (share.get("Service") or name).lower() != name.lower():
+                return {}
+            shares[version] = shares.get(version, 0.0) + float(share.get("Weight") or 0)
+        return shares
     except (SpineError, AttributeError, KeyError, TypeError, ValueError):
         return {}
+
+
+def version_of(filter: str) -> str | None:
+    """Returns the version that the filter of a subset selects; `None` if it selects by anything else."""
+    versions = []
+    for test in filter.split(" or "):
+        if not (found := _COMPARISON.fullmatch(test.strip().strip("()").strip())):
+            return None
+        versions.append(found[1] or found[2])
+    return versions[0] if len({version.removeprefix("v") for version in versions}) == 1 else None
 
 
 def apply(shares: Shares, healthy: Sequence[Instance], registered: Sequence[Instance] = ()) -> Sequence[Instance]:
     """Gives healthy instances the weights by which each version gets its share, and leaves out those without a share.
 
-    If none has a share, all stay as they are. But if no `registered` instance has one either, shares that end with
-    their versions leave only the versions that they don't name.
+    If none has a share, all stay as they are. But if no `registered` instance has one either, the split has ended
+    with its versions, and leaves only those that it doesn't name.
     """
     percents = [0.0] * len(healthy)
     for version, percent in shares.items():
@@ -67,8 +86,8 @@ def apply(shares: Shares, healthy: Sequence[Instance], registered: Sequence[Inst
         for instance, percent in zip(healthy, percents)
         if percent > 0
     ]
-    if sharing or not isinstance(shares, _EndingShares):
-        return sharing or healthy
+    if sharing:
+        return sharing
     with_share = [version for version, percent in shares.items() if percent > 0]
     if any(instance.is_version(version) for instance in (*healthy, *registered) for version in with_share):
         return healthy

@@ -22,14 +22,14 @@ class Watch(Queries):
 
 
 class SplitWatch(Queries):
-    """Progress of one resolver in following the split of a service."""
+    """Progress of one resolver in following the split of a service. Its subsets are read again after each response."""
 
     def __init__(self, name: str) -> None:
         """Starts before the first query."""
         super().__init__(split.request(name))
         self._name = name
 
-    def answered(self, answer: Answer) -> split.Shares:
-        """Returns the shares in the response."""
+    def answered(self, answer: Answer, subsets: Answer | None) -> split.Shares:
+        """Returns the shares in the response. `subsets` is `None` if it has no split."""
         self.advance(answer)
-        return split.shares_in(self._name, answer)
+        return split.shares_in(self._name, answer, subsets) if subsets else {}

@@ -1,4 +1,4 @@
-"""Tests of splits that hold for lookups."""
+"""Tests of splits between versions."""
 
 import os
 import subprocess
@@ -12,7 +12,7 @@ OLD, OTHER_OLD, NEW = (f"http://127.0.0.1:{port}" for port in (8001, 8002, 8003)
 
 
 def split(server: Server, *arguments: str) -> None:
-    command = [os.environ["SPINE_BIN"], "split", "photo", *arguments, "--protocol=http", "--addr", server.grpc]
+    command = [os.environ["SPINE_BIN"], "split", "photo", *arguments, "--addr", server.grpc]
     subprocess.run(command, env={"SPINE_TOKEN": MANAGEMENT}, check=True, capture_output=True)
 
 
@@ -21,12 +21,11 @@ def register(spine: AnySpine) -> None:
         spine.register("photo", url, version=version, check=False)
 
 
-def test_lookups_follow_only_a_split_that_says_so(connect: Connect, governed: Server) -> None:
+def test_lookups_follow_a_split(connect: Connect, governed: Server) -> None:
     spine = connect(governed.url, token=MANAGEMENT)
     register(spine)
-    split(governed, "v2=100")
     assert {spine.lookup("photo") for _ in range(60)} == {OLD, OTHER_OLD, NEW}
-    split(governed, "v2=100", "--lookups")
+    split(governed, "v2=100")
     assert {spine.lookup("photo") for _ in range(20)} == {NEW}
     assert spine.lookup("photo", version="v1") in (OLD, OTHER_OLD)
     spine.deregister("photo", NEW)
@@ -36,7 +35,7 @@ def test_lookups_follow_only_a_split_that_says_so(connect: Connect, governed: Se
 def test_a_resolver_gives_each_version_its_share(connect: Connect, governed: Server) -> None:
     spine = connect(governed.url, token=MANAGEMENT)
     register(spine)
-    split(governed, "v1=100", "--lookups")
+    split(governed, "v1=100")
     with spine.resolver("photo") as resolver:
         assert {resolver.lookup() for _ in range(60)} == {OLD, OTHER_OLD}
         split(governed, "v1=20", "v2=80")

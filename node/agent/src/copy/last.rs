@@ -3,7 +3,11 @@
 //! Every form of a lookup is then made from the same list, so no form brings back an instance that another has dropped.
 //! A list stays after its subscription has ended, and is saved for the agent's next start.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
@@ -43,6 +47,9 @@ pub(crate) struct ListFacts {
     pub(crate) credential_expires: Option<WallTime>,
     pub(crate) datacenter: Arc<str>,
     pub(crate) allows_by_default: bool,
+    /// Shares of the service's versions, for DNS.
+    #[serde(default)]
+    pub(crate) shares: BTreeMap<String, u32>,
 }
 
 /// List on disk.

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use spine_core::{Endpoint, InstanceId, InstanceKey, NodeName, WallTime};
 use spine_dns::copied::has_only_ipv4;
 use spine_native::feed::decode_stored;
-use spine_proto::v1;
+use spine_proto::{split::VersionShares, v1};
 
 /// Memory of a decoded row is estimated as this, plus three times its encoding.
 const ROW_BYTES: usize = 1 << 10;
@@ -35,6 +35,7 @@ pub(super) struct List {
     sizes: Vec<u32>,
     /// Number of those that have more than an address of IPv4.
     beyond_ipv4: usize,
+    pub(super) shares: Arc<VersionShares>,
     bytes: usize,
     pieces: PendingChanges,
 }
@@ -85,6 +86,7 @@ impl List {
         }
         if update.complete {
             self.complete();
+            self.shares = VersionShares(update.version_shares.clone()).into();
             self.head = Some(ListHead {
                 index: update.index,
                 is_restricted: update.restricted,

@@ -190,7 +190,7 @@ impl Host {
         let Some(request) = CopyRequest::of_any_age(&question.content, costly) else { return };
         let id = ListId::new(&request.service, question.credential.clone());
         let Some(LastList { endpoints, facts, age, .. }) = self.last_list(&id) else { return };
-        let ListFacts { index, is_restricted, credential_expires, datacenter, allows_by_default } = facts;
+        let ListFacts { index, is_restricted, credential_expires, datacenter, allows_by_default, .. } = facts;
         let shown =
             CopyFacts { index: Index(index), last_contact: Duration::ZERO, is_restricted, allows_by_default };
         let make = || {

@@ -21,6 +21,7 @@ mod tests;
 use std::{collections::HashMap, hash::BuildHasher, sync::Arc, time::Duration};
 
 use spine_core::{Endpoint, WallTime};
+use spine_proto::split::VersionShares;
 use spine_proto::v1;
 use tokio::{
     sync::{Notify, futures::OwnedNotified},
@@ -200,6 +201,7 @@ pub(crate) struct Snapshot {
     pub(crate) version: u64,
     pub(crate) is_restricted: bool,
     pub(crate) has_only_ipv4: bool,
+    pub(crate) shares: Arc<VersionShares>,
     pub(crate) credential_expires: Option<WallTime>,
     pub(crate) datacenter: Arc<str>,
     pub(crate) promise: Freshness,
@@ -292,6 +294,7 @@ impl Table {
             version: entry.version,
             is_restricted: head.is_restricted,
             has_only_ipv4: entry.list.has_only_ipv4(),
+            shares: entry.list.shares.clone(),
             credential_expires: head.credential_expires,
             datacenter: self.datacenter.clone(),
             promise,
@@ -674,6 +677,7 @@ impl Entry {
                 credential_expires: head.credential_expires,
                 datacenter: datacenter.clone(),
                 allows_by_default: promise.allows_by_default,
+                shares: self.list.shares.0.clone(),
             },
             age: Age::of(Duration::ZERO, promise.complete),
             bytes: self.list.bytes() + EMPTY_LIST_BYTES,

@@ -15,6 +15,7 @@ use spine_dns::{
     Settings, Transport,
     copied::{CopiedService, ServiceQuestion, has_only_ipv4},
 };
+use spine_proto::split::VersionShares;
 use tokio::time::Instant;
 
 use super::message;
@@ -91,6 +92,7 @@ impl LocalDns {
             endpoints: &snapshot.endpoints,
             has_only_ipv4: snapshot.has_only_ipv4,
             may_lack_endpoints: snapshot.is_restricted,
+            shares: &snapshot.shares,
             serial: snapshot.promise.index.max(snapshot.index),
         };
         let response = question.answer(copy, &host.name, self.next_order())?;
@@ -123,6 +125,7 @@ impl LocalDns {
             endpoints: &endpoints,
             has_only_ipv4: has_only_ipv4(&endpoints),
             may_lack_endpoints: list.facts.is_restricted,
+            shares: &VersionShares(list.facts.shares),
             serial: list.facts.index,
         };
         question.answer(copy, &host.name, self.next_order())

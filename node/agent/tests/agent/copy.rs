@@ -647,6 +647,51 @@ async fn an_option_turns_the_copy_off() {
     assert_eq!(pair.status().await["Lists"], 0);
 }
 
+/// With a default token the agent has the whole list, and without one only what DNS shows.
+#[tokio::test(flavor = "multi_thread")]
+async fn dns_at_an_agent_follows_a_split_also_without_a_server() {
+    for has_default_token in [true, false] {
+        let play = Box::pin(Play::start(has_default_token)).await;
+        let (pair, at_server) = (&play.pair, play.pair.server.locations().dns.unwrap());
+        play.put("agent/token/dns", &json!({"Token": play.narrow})).await;
+        for (node, tag, weight, address) in
+            [(1, "v1", 1, ""), (2, "v2", 1, "web.service.consul"), (3, "v1", 0, "")]
+        {
+            let weights = json!({"Passing": weight, "Warning": 1});
+            let service = json!({"Service": "web", "Tags": [tag], "Weights": weights, "Address": address});
+            let body =
+                json!({"Node": format!("n{node}"), "Address": format!("10.0.0.{node}"), "Service": service});
+            play.put("catalog/register", &body).await;
+        }
+        play.put("config", &json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})).await;
+        let subsets = json!({"v1": {"Filter": "v1 in Service.Tags"}, "v2": {"Filter": "v2 in Service.Tags"}});
+        play.put("config", &json!({"Kind": "service-resolver", "Name": "web", "Subsets": subsets})).await;
+        let addresses = |records: Vec<String>| {
+            let found = records.iter().filter_map(|record| Some(record.split_once(" A ")?.1));
+            found.collect::<Vec<_>>().join(" ")
+        };
+        for (v2, expected) in [(50, "10.0.0.1 10.0.0.2"), (0, "10.0.0.1"), (100, "10.0.0.2")] {
+            let splits =
+                json!([{"ServiceSubset": "v1", "Weight": 100 - v2}, {"ServiceSubset": "v2", "Weight": v2}]);
+            play.put("config", &json!({"Kind": "service-splitter", "Name": "web", "Splits": splits})).await;
+            play.write_through_agent().await;
+            assert_eq!(addresses(pair.resolve_copied("A web.service.consul").await), expected);
+            assert_eq!(addresses(pair.resolve_copied("A v1.web.service.consul").await), "10.0.0.1 10.0.0.3");
+            for question in ["SRV web.service.consul", "SRV v2.web.service.consul"] {
+                assert_eq!(
+                    pair.resolve_copied(question).await,
+                    resolve(at_server, question).await,
+                    "{question}"
+                );
+            }
+        }
+        pair.set(Fault::Deaf);
+        let is_kept =
+            async || Some(pair.resolve("A web.service.consul").await).filter(|(_, is_copied)| !is_copied);
+        assert_eq!(addresses(wait::until(PATIENCE, is_kept).await.unwrap().0), "10.0.0.2");
+    }
+}
+
 /// Each form of a lookup gets the newest list, also one that was last asked when the list was another.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_server_all_forms_of_a_lookup_have_the_newest_list() {

@@ -13,6 +13,7 @@ use std::{
 use spine_client::{Client, Error, proto as v1};
 use spine_core::{CheckId, Ttl};
 use spine_model::config_entry::{Resolver, Splitter};
+use spine_proto::split::version_of;
 use spine_replica::world::clock::{Clock, OsClock};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -87,13 +88,12 @@ impl Cluster {
         let mut splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
         let resolver = EditedEntry::<Resolver>::read(mesh, service).await?.content;
         if !resolver.default_subset.is_empty() && splitter.content.splits.is_empty() {
-            let all = Share { version: resolver.default_subset.clone(), percent: 100.0 };
-            entries::set_shares(&mut splitter.content, &[all]);
+            splitter.content.set_shares([(resolver.default_subset.as_str(), 100.0)]);
         }
         let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
         let progress =
             Progress::begin(&rollout.to, &splitter.content, &instances, u32::from_le_bytes([a, b, c, d]))
-                .and_then(|progress| progress.with_options(rollout, &splitter.content))
+                .and_then(|progress| progress.with_options(rollout))
                 .map_err(Failure::GuardFailed)?;
         let is_done = progress.remaining(&rollout.steps).is_empty();
         let filters =
@@ -166,10 +166,10 @@ impl Cluster {
                 "{problem}, so there would be no way back; give the shares to versions that run, with `spine split`"
             )));
         }
-        self.check_lookups(progress).await?;
-        entries::ensure_protocol(client, service, rollout.protocol.as_deref(), true, streams).await?;
+        self.check_lookups(progress)?;
+        entries::ensure_protocol(client, service, rollout.protocol.as_deref(), streams).await?;
         entries::add_subsets(&client.mesh, service, &progress.first).await?;
-        let mut warnings = self.warnings(progress, before).await?;
+        let mut warnings = self.warnings(progress, before);
         if rollout.every < health.noticed_within && !rollout.check.is_given() {
             let time = humantime::format_duration(health.noticed_within);
             warnings.push(format!("the health checks of {} need {time} to notice a failure, so a step may pass without them; raise --every", progress.to));
@@ -180,30 +180,21 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fails if lookups know the new version and not one of the others, because that is only the name of a subset. They
-    /// would give the new version its share too.
-    async fn check_lookups(&self, progress: &Progress) -> Result<(), Failure> {
-        let is_version = async |name: &str| -> Result<bool, Failure> {
-            Ok(!self
-                .client
-                .catalog
-                .instances_where(&self.service, &entries::subset(name).filter)
-                .await?
-                .is_empty())
-        };
-        for Share { version, .. } in progress.first.iter().filter(|share| share.percent > 0.0) {
-            if !is_version(version).await? && is_version(&progress.to).await? {
-                return Err(Failure::GuardFailed(format!(
-                    "{version} is a subset and no version, so lookups would give its share to {}; give the shares to \
-                     versions, with `spine split`",
-                    progress.to
-                )));
+    /// Fails if the new version is one for lookups, and another share is only a subset. They would ignore each step.
+    fn check_lookups(&self, progress: &Progress) -> Result<(), Failure> {
+        let to = &progress.to;
+        match self.filters.iter().find(|(_, filter)| version_of(filter).is_none()) {
+            Some((other, _)) if version_of(&self.filters[to]).is_some() => {
+                Err(Failure::GuardFailed(format!(
+                    "{other} is a subset and no version, so lookups would ignore the share of {to}; give the shares to \
+                     versions, with `spine split`"
+                )))
             }
+            Some(_) | None => Ok(()),
         }
-        Ok(())
     }
 
-    async fn warnings(&self, progress: &Progress, before: &Splitter) -> Result<Vec<String>, Failure> {
+    fn warnings(&self, progress: &Progress, before: &Splitter) -> Vec<String> {
         let mut warnings = Vec::new();
         if before.splits.is_empty() {
             let to = &progress.to;
@@ -212,14 +203,10 @@ impl Cluster {
         if self.is_in_mesh && !self.sees_proxies {
             warnings.push("no step waits for the proxies, because the credential may not read `mesh` and the servers' nodes".into());
         }
-        for (version, filter) in &self.filters {
-            let own = entries::subset(version).filter;
-            let instances = |filter| self.client.catalog.instances_where(&self.service, filter);
-            if *filter != own && instances(filter).await?.len() != instances(&own).await?.len() {
-                warnings.push(format!("the subset {version} has other instances than that version, and lookups go by the version"));
-            }
+        if self.filters.values().any(|filter| version_of(filter).is_none()) {
+            warnings.push(entries::ONLY_IN_MESH.into());
         }
-        Ok(warnings)
+        warnings
     }
 
     /// Reads the instances of one of the rollout's versions.
@@ -341,8 +328,7 @@ impl Cluster {
                 return Ok(splitter.modify_index);
             }
             self.require_own(&splitter, progress)?;
-            entries::set_shares(&mut splitter.content, shares);
-            entries::set_lookups(&mut splitter.content, true);
+            entries::set_shares(&mut splitter.content, shares, |version| self.filters[version].clone());
             splitter.content.meta.remove(PROGRESS);
             splitter.content.meta.extend(stored.map(|text| (PROGRESS.to_owned(), text.clone())));
             if let Some(index) = splitter.try_store(&self.client.mesh).await? {

@@ -7,7 +7,7 @@ use spine_client::proto as v1;
 use spine_model::config_entry::Splitter;
 use spine_proto::version::will_do;
 
-use super::{Rollout, listed};
+use super::Rollout;
 use crate::split::entries::{self, Share};
 
 /// Key in the metadata of a split while a rollout is under way. Its value is a [`Progress`] in JSON.
@@ -80,19 +80,12 @@ impl Progress {
         })
     }
 
-    /// Takes over the options of the command, unless they drop a check or would leave lookups unsteered.
-    pub(super) fn with_options(self, rollout: &Rollout, splitter: &Splitter) -> Result<Self, String> {
-        let Self { to, percent, first, .. } = &self;
+    /// Takes over the options of the command, unless they drop a check.
+    pub(super) fn with_options(self, rollout: &Rollout) -> Result<Self, String> {
+        let to = &self.to;
         if self.has_check && !rollout.check.is_given() {
             return Err(format!(
                 "the rollout to {to} was begun with a check; repeat --check, or give `--check true` to go on without one"
-            ));
-        }
-        if self.remaining(&rollout.steps).is_empty() && !entries::steers_lookups(splitter) {
-            let (service, shares) = (&rollout.service, listed(first));
-            return Err(format!(
-                "{to} has {percent} % already, but only in the mesh; for Spine's clients run `spine split {service} {shares} \
-                 --lookups`"
             ));
         }
         Ok(Self { has_check: rollout.check.is_given(), ..self })
@@ -157,7 +150,9 @@ fn by_weights(to: &str, instances: &[v1::Endpoint]) -> Result<Vec<Share>, String
             |tag: &&String| tag.trim_start_matches('v').starts_with(|c: char| c.is_ascii_digit());
         let version = version.or_else(|| service.tags.iter().find(is_version)).ok_or_else(|| {
             let (id, name) = (&service.id, &service.name);
-            format!("the version of {id} is unknown; name the present one with `spine split {name} VERSION=100 --lookups`")
+            format!(
+                "the version of {id} is unknown; name the present one with `spine split {name} VERSION=100`"
+            )
         })?;
         let new = || Share { version: version.clone(), percent: 0.0 };
         let share = weights.entry(version.strip_prefix('v').unwrap_or(version)).or_insert_with(new);
@@ -191,14 +186,11 @@ fn rounded(percent: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rollout::listed;
 
     fn split(shares: &[(&str, f64)]) -> Splitter {
-        let shares: Vec<_> = shares
-            .iter()
-            .map(|(version, percent)| Share { version: (*version).into(), percent: *percent })
-            .collect();
         let mut splitter = Splitter::default();
-        entries::set_shares(&mut splitter, &shares);
+        splitter.set_shares(shares.iter().copied());
         splitter
     }
 

@@ -7,9 +7,21 @@ use serde::{Deserialize, Serialize};
 use spine_client::{Client, Mesh};
 pub(crate) use spine_model::config_entry::edit::{percent, version};
 use spine_model::config_entry::{Resolver, Splitter, Subset, settings};
-use spine_proto::split::{ENDS_WITH_VERSIONS, LOOKUPS};
+use spine_proto::{
+    split::{VersionShares, version_of},
+    version::will_do,
+};
 
 use crate::{Streams, config::EditedEntry, exit::Failure, print::Row};
+
+/// Keys in the metadata of a split. Release 0.7.0 lets a split steer lookups, or end with its versions, only if they
+/// have the value `true`. This release writes them for its servers and clients, and goes by neither.
+pub(crate) const LOOKUPS: &str = "spine-lookups";
+pub(crate) const ENDS_WITH_VERSIONS: &str = "spine-ends-with-versions";
+
+/// Notice for a split whose subsets aren't versions.
+pub(crate) const ONLY_IN_MESH: &str =
+    "a subset of the split is no version of the service, so Spine's clients and DNS ignore the shares";
 
 /// Share of one version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,32 +35,34 @@ pub(crate) fn shares(splitter: &Splitter) -> Vec<Share> {
     splitter.splits.iter().map(|split| Share { version: split.name(), percent: split.percent() }).collect()
 }
 
-/// Sets the shares of versions, and lets the split end with them.
-pub(crate) fn set_shares(splitter: &mut Splitter, shares: &[Share]) {
-    splitter.meta.insert(ENDS_WITH_VERSIONS.into(), "true".into());
+/// Sets the shares of versions. `filter_of` gives the filter of a version's subset.
+pub(crate) fn set_shares(splitter: &mut Splitter, shares: &[Share], filter_of: impl Fn(&str) -> String) {
     splitter.set_shares(shares.iter().map(|share| (share.version.as_str(), share.percent)));
-}
-
-/// True if the shares also hold for the lookups of Spine's clients.
-pub(crate) fn steers_lookups(splitter: &Splitter) -> bool {
-    splitter.meta.get(LOOKUPS).is_some_and(|value| value == "true")
-}
-
-pub(crate) fn set_lookups(splitter: &mut Splitter, steers: bool) {
+    splitter.meta.insert(ENDS_WITH_VERSIONS.into(), "true".into());
+    // Clients of 0.7.0 take the names of the subsets for versions.
+    let is_named_well = |Share { version, .. }: &Share| {
+        version_of(&filter_of(version)).is_some_and(|selected| will_do(selected, version))
+    };
     splitter.meta.remove(LOOKUPS);
-    splitter.meta.extend(steers.then(|| (LOOKUPS.into(), "true".into())));
+    splitter.meta.extend(shares.iter().all(is_named_well).then(|| (LOOKUPS.into(), "true".into())));
 }
 
-/// Adds the subsets that the versions lack.
-pub(crate) async fn add_subsets(mesh: &Mesh, service: &str, shares: &[Share]) -> Result<(), Failure> {
+/// Shares of a service's versions in lookups.
+pub(crate) async fn version_shares(mesh: &Mesh, service: &str) -> Result<VersionShares, Failure> {
+    Ok(VersionShares::of_chain(service, &mesh.discovery_chain(service).await?))
+}
+
+/// Adds the subsets that the versions lack. Returns the resolver as it was before.
+pub(crate) async fn add_subsets(mesh: &Mesh, service: &str, shares: &[Share]) -> Result<Resolver, Failure> {
     let mut resolver = EditedEntry::<Resolver>::read(mesh, service).await?;
-    if shares.iter().all(|share| resolver.content.subsets.contains_key(&share.version)) {
-        return Ok(());
-    }
+    let before = resolver.content.clone();
     for Share { version, .. } in shares {
         resolver.content.subsets.entry(version.clone()).or_insert_with(|| subset(version));
     }
-    resolver.store(mesh).await.map(drop)
+    if resolver.content.subsets.len() > before.subsets.len() {
+        resolver.store(mesh).await?;
+    }
+    Ok(before)
 }
 
 /// Subset of the instances that have a version as metadata or as a tag. As in lookups, a leading `v` doesn't
@@ -70,7 +84,6 @@ pub(crate) async fn ensure_protocol(
     client: &Client,
     service: &str,
     wanted: Option<&str>,
-    steers_lookups: bool,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let mut own = EditedEntry::<settings::ServiceDefaults>::read(&client.mesh, service).await?;
@@ -88,7 +101,7 @@ pub(crate) async fn ensure_protocol(
             }
             wanted.into()
         }
-        (None, "") if steers_lookups && has_sidecars == Some(false) => {
+        (None, "") if has_sidecars == Some(false) => {
             let note = "a split needs a protocol, which only sidecars use; --protocol sets another one";
             writeln!(streams.err, "note: {service} gets the protocol http: {note}")?;
             "http".into()
@@ -106,19 +119,6 @@ pub(crate) async fn ensure_protocol(
 /// True if an instance of the service is in the mesh. `None` if the server doesn't say.
 pub(crate) async fn has_sidecars(client: &Client, service: &str) -> Option<bool> {
     Some(!client.catalog.mesh_instances(service, "").await.ok()?.is_empty())
-}
-
-/// Note about the callers that a split doesn't reach.
-pub(crate) fn unsteered(steers_lookups: bool) -> String {
-    let callers = if steers_lookups {
-        "DNS and Consul's API"
-    } else {
-        "DNS, Consul's API and Spine's clients without --lookups"
-    };
-    format!(
-        "{callers} ignore the shares; steer their callers by weights, with \
-         `spine service update`"
-    )
 }
 
 impl fmt::Display for Share {

@@ -21,11 +21,20 @@ pub(super) struct Choice {
     /// The records. One more than the answer may have shows that it is cut.
     items: Vec<Item>,
     seen: BTreeSet<String>,
+    /// True while all served instances are of the reserve.
+    has_only_reserve: bool,
 }
 
 impl Choice {
     pub(super) fn new(items_max: usize) -> Self {
-        Self { items_max, read: 0, exists: false, items: Vec::new(), seen: BTreeSet::new() }
+        Self {
+            items_max,
+            read: 0,
+            exists: false,
+            items: Vec::new(),
+            seen: BTreeSet::new(),
+            has_only_reserve: true,
+        }
     }
 
     /// Positions that are read next.
@@ -35,19 +44,37 @@ impl Choice {
         start..self.read
     }
 
-    /// Adds served instances, each with its record if it has one. Instances with the same address, or with
-    /// the same address and port, give one.
-    pub(super) fn add(&mut self, mut instances: impl Iterator<Item = Option<Item>>) {
-        while !self.is_full()
-            && let Some(item) = instances.next()
-        {
-            self.exists = true;
-            self.items.extend(item.filter(|item| self.seen.insert(item.answer.data.to_string())));
+    /// Adds a served instance, with its record if it has one. The first one replaces the reserve.
+    pub(super) fn add(&mut self, item: impl FnOnce() -> Option<Item>) {
+        if std::mem::take(&mut self.has_only_reserve) {
+            self.items.clear();
+            self.seen.clear();
+        }
+        self.push(item);
+    }
+
+    /// Adds an instance that is served only if there is no other.
+    pub(super) fn add_reserve(&mut self, item: impl FnOnce() -> Option<Item>) {
+        if self.has_only_reserve {
+            self.push(item);
         }
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    /// Instances with the same address, or with the same address and port, give one record.
+    fn push(&mut self, item: impl FnOnce() -> Option<Item>) {
+        self.exists = true;
+        if !self.is_cut() {
+            self.items.extend(item().filter(|item| self.seen.insert(item.answer.data.to_string())));
+        }
+    }
+
+    fn is_cut(&self) -> bool {
         self.items.len() > self.items_max
+    }
+
+    /// True if no further instance gets into the answer.
+    pub(super) fn is_full(&self) -> bool {
+        !self.has_only_reserve && self.is_cut()
     }
 
     /// True if there are instances, and none of them has a record.
@@ -57,7 +84,7 @@ impl Choice {
 
     /// The answer. Without any instance, the name doesn't exist.
     pub(super) fn found(self) -> Found {
-        let is_cut = self.is_full();
+        let is_cut = self.is_cut();
         let mut items = self.items;
         items.truncate(self.items_max);
         // A name has either one alias or other records.

@@ -8,7 +8,7 @@ use hickory_proto::{
     rr::{Name, RecordType},
 };
 use spine_core::{Endpoint, NodeName, ServiceName, ShuffledInstances, ShuffledPage};
-use spine_registry::registry::Error;
+use spine_registry::{registry::Error, shares::VersionShares};
 
 use crate::{
     Settings, Transport,
@@ -24,6 +24,8 @@ pub struct ServiceQuestion<'a> {
     pub service: ServiceName,
     /// Tag without which an instance is left out.
     pub tag: Option<String>,
+    /// True if the question has a tag, even if the caller has taken it.
+    is_by_tag: bool,
     name: Name,
     domain: Name,
     wanted: RecordType,
@@ -41,6 +43,8 @@ pub struct CopiedService<'a> {
     pub has_only_ipv4: bool,
     /// True if the server's credential for DNS may read others. A server uses it if the host's finds nothing.
     pub may_lack_endpoints: bool,
+    /// Shares of the service's versions.
+    pub shares: &'a VersionShares,
     /// Index of the state that they are from.
     pub serial: u64,
 }
@@ -62,6 +66,7 @@ impl<'a> ServiceQuestion<'a> {
         let limits = Limits::of(&request, transport, settings.truncate);
         Some(Self {
             service: ServiceName::parse(&service).ok()?,
+            is_by_tag: tag.is_some(),
             tag,
             name,
             domain,
@@ -87,7 +92,7 @@ impl<'a> ServiceQuestion<'a> {
             order,
             may_compile: false,
         };
-        let mut found = lookup.service(self.service.as_str(), self.tag.as_deref()).ok()?;
+        let mut found = lookup.service(self.service.as_str(), self.tag.as_deref(), self.is_by_tag).ok()?;
         if found.items.is_empty() {
             if copy.may_lack_endpoints {
                 return None;
@@ -106,6 +111,10 @@ impl Instances for CopiedService<'_> {
 
     fn has_only_ipv4(&self, _: ServiceName) -> Result<bool, Error> {
         Ok(self.has_only_ipv4)
+    }
+
+    fn shares(&self, _: &ServiceName) -> VersionShares {
+        self.shares.clone()
     }
 
     fn serial(&self) -> u64 {

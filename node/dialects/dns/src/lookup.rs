@@ -5,11 +5,20 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use hickory_proto::rr::{Name, RData, Record, RecordType, rdata::CNAME};
 use spine_core::{
     AddressHolder, AddressHolders, Endpoint, ExecutePreparedQuery, ExecutionPage, HasOnlyIpv4, Members, Node,
-    NodeName, NodeServices, ServiceName, ShuffledInstances, ShuffledPage, Ttl, member::MemberStatus,
+    NodeName, NodeServices, Service, ServiceName, ShuffledInstances, ShuffledPage, Ttl, member::MemberStatus,
 };
-use spine_registry::{registry::Error, view::View};
+use spine_registry::{
+    registry::Error,
+    shares::{self, VersionShares},
+    view::View,
+};
 
-use super::{choice::Choice, question::Subject, records, settings::Settings};
+use super::{
+    choice::Choice,
+    question::{Question, Subject},
+    records,
+    settings::Settings,
+};
 use crate::limits::DNS_SERVERS_MAX;
 
 /// Question to the registry.
@@ -41,6 +50,8 @@ pub(super) trait Instances {
     /// See [`HasOnlyIpv4`].
     fn has_only_ipv4(&self, service: ServiceName) -> Result<bool, Error>;
 
+    fn shares(&self, service: &ServiceName) -> VersionShares;
+
     /// Serial number of the zone.
     fn serial(&self) -> u64;
 }
@@ -52,6 +63,10 @@ impl Instances for View {
 
     fn has_only_ipv4(&self, service: ServiceName) -> Result<bool, Error> {
         Ok(self.ask(&HasOnlyIpv4(service))?.value)
+    }
+
+    fn shares(&self, service: &ServiceName) -> VersionShares {
+        shares::of_versions(self, service)
     }
 
     fn serial(&self) -> u64 {
@@ -109,7 +124,7 @@ enum Location {
 impl Lookup<'_> {
     pub(super) fn run(&self, subject: &Subject) -> Result<Found, Error> {
         let mut found = match subject {
-            Subject::Service { name, tag } => self.service(name, tag.as_deref())?,
+            Subject::Service { name, tag } => self.service(name, tag.as_deref(), tag.is_some())?,
             Subject::PreparedQuery(name) => self.prepared_query(name)?,
             Subject::Node(name) => self.node(name)?,
             Subject::Address(address) => {
@@ -177,7 +192,9 @@ impl Lookup<'_> {
                 name: self.name.clone(),
                 ..*self
             };
-            choice.add(execution.endpoints.iter().map(|endpoint| there.item(endpoint, ttl)));
+            let is_by_tag = execution.query.target.tags.iter().any(|tag| !tag.starts_with('!'));
+            let shares = ServiceName::parse(service).map_or_default(|service| view.shares(&service));
+            there.offer(&mut choice, execution.endpoints.iter(), (!is_by_tag).then_some(&shares), ttl);
             if !has_more || there.is_complete(&choice, service)? {
                 return Ok(choice.found());
             }
@@ -253,11 +270,13 @@ impl<S: Instances> Lookup<'_, S> {
         records::authority(&self.domain, self.view.serial())
     }
 
-    pub(super) fn service(&self, name: &str, tag: Option<&str>) -> Result<Found, Error> {
+    /// `is_by_tag` is also true if the source has selected the instances by the question's tag.
+    pub(super) fn service(&self, name: &str, tag: Option<&str>, is_by_tag: bool) -> Result<Found, Error> {
         let Ok(service) = ServiceName::parse(name) else {
             return Ok(Found::default());
         };
         let ttl = self.settings.service_ttls.of(name);
+        let shares = (!is_by_tag).then(|| self.view.shares(&service));
         let (tag, mut choice) = (tag.map(Arc::from), Choice::new(self.items_max));
         loop {
             let positions = choice.next_page();
@@ -268,9 +287,29 @@ impl<S: Instances> Lookup<'_, S> {
                 .endpoints
                 .iter()
                 .filter(|endpoint| endpoint.status().is_served(self.settings.only_passing));
-            choice.add(served.map(|endpoint| self.item(endpoint, ttl)));
+            self.offer(&mut choice, served, shares.as_ref(), ttl);
             if !page.has_more || self.is_complete(&choice, name)? {
                 return Ok(choice.found());
+            }
+        }
+    }
+
+    /// Adds served instances to a choice. With `shares`, those with the weight 0 or the share 0 are only its reserve.
+    fn offer<'e>(
+        &self,
+        choice: &mut Choice,
+        endpoints: impl Iterator<Item = &'e Endpoint>,
+        shares: Option<&VersionShares>,
+        ttl: Duration,
+    ) {
+        for endpoint in endpoints {
+            let is_reserve = shares.is_some_and(|shares| {
+                endpoint.weight() == 0 || shares.is_zero_for(shares::labels(&endpoint.instance.service))
+            });
+            if is_reserve {
+                choice.add_reserve(|| self.item(endpoint, 0, ttl));
+            } else {
+                choice.add(|| self.item(endpoint, endpoint.weight(), ttl));
             }
         }
     }
@@ -289,9 +328,9 @@ impl<S: Instances> Lookup<'_, S> {
     }
 
     /// Record of the wanted type for an instance.
-    fn item(&self, endpoint: &Endpoint, ttl: Duration) -> Option<Item> {
+    fn item(&self, endpoint: &Endpoint, weight: u16, ttl: Duration) -> Option<Item> {
         match self.wanted {
-            RecordType::SRV => self.place(endpoint, ttl),
+            RecordType::SRV => self.place(endpoint, weight, ttl),
             _ => self.location(endpoint, ttl).map(Item::from),
         }
     }
@@ -300,11 +339,25 @@ impl<S: Instances> Lookup<'_, S> {
     fn location(&self, endpoint: &Endpoint, ttl: Duration) -> Option<Record> {
         let service = &endpoint.instance.service;
         let tagged = |key: &str| service.tagged_addresses.get(key).map(|tagged| &*tagged.address);
-        if service.address.is_empty() {
-            self.node_location(&endpoint.node, ttl)
-        } else {
-            self.record(&service.address, tagged, ttl)
+        match self.own_address(service) {
+            Some(address) => self.record(address, tagged, ttl),
+            None => self.node_location(&endpoint.node, ttl),
         }
+    }
+
+    /// Address of an instance. `None` if that of its node counts: it has none, or only a name that leads back to it.
+    fn own_address<'s>(&self, service: &'s Service) -> Option<&'s str> {
+        let leads_back = |target: &Name| match Question::of(target, RecordType::A, self.settings) {
+            Some(Question { subject: Subject::Service { name, tag }, link, .. }) => {
+                name.eq_ignore_ascii_case(service.name.as_str())
+                    && link.is_none_or(|link| *link == *self.datacenter)
+                    && tag.is_none_or(|tag| service.has_dns_tag(&tag))
+            }
+            _ => false,
+        };
+        let is_loop =
+            matches!(Location::of(&service.address), Some(Location::Name(target)) if leads_back(&target));
+        (!service.address.is_empty() && !is_loop).then_some(&*service.address)
     }
 
     fn node_location(&self, node: &Node, ttl: Duration) -> Option<Record> {
@@ -343,11 +396,12 @@ impl<S: Instances> Lookup<'_, S> {
     }
 
     /// SRV record of an instance.
-    fn place(&self, endpoint: &Endpoint, ttl: Duration) -> Option<Item> {
+    fn place(&self, endpoint: &Endpoint, weight: u16, ttl: Duration) -> Option<Item> {
         let service = &endpoint.instance.service;
         let node = &endpoint.node;
-        let has_own = !service.address.is_empty() && service.address != node.definition.address;
-        let (target, address) = match Location::of(endpoint.address())? {
+        let address = self.own_address(service).unwrap_or(&node.definition.address);
+        let has_own = address != &*node.definition.address;
+        let (target, address) = match Location::of(address)? {
             Location::Name(target) => (target, None),
             Location::Address(address) => {
                 let node = (!has_own).then(|| self.node_name(node.name.as_str())).flatten();
@@ -355,10 +409,7 @@ impl<S: Instances> Lookup<'_, S> {
             }
         };
         let additional = Vec::from_iter(address.map(|address| records::address(&target, ttl, address)));
-        Some(Item {
-            answer: records::place(&self.name, ttl, endpoint.weight(), service.port, target),
-            additional,
-        })
+        Some(Item { answer: records::place(&self.name, ttl, weight, service.port, target), additional })
     }
 
     /// Name `NODE.node.DC.DOMAIN`. `None` if host names can't hold the node's name.

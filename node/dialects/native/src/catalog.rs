@@ -9,7 +9,7 @@ use spine_proto::{
     v1::{self, catalog_server::Catalog},
     version::will_do,
 };
-use spine_registry::{Context, Error};
+use spine_registry::{Context, Error, Read, shares};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -154,12 +154,13 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ResolveResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let query = ServiceHealth(decode::service_name(&request.service)?);
-        let v1::ResolveRequest { service, version, tags, include_warning, filter, datacenter, .. } = request;
+        let service = decode::service_name(&request.service)?;
+        let query = ServiceHealth(service.clone());
+        let v1::ResolveRequest { version, tags, include_warning, filter, datacenter, .. } = request;
         // This cluster's split says nothing about the versions in another one.
         let is_split = version.is_empty()
             && (datacenter.is_empty() || *datacenter == *self.registry.status().datacenter);
-        let (api, sender) = (self.clone(), cx.clone());
+        let (registry, sender) = (self.registry.clone(), cx.clone());
         let response = self.answer_filtered(
             &cx,
             &datacenter,
@@ -171,15 +172,17 @@ impl Catalog for Api {
                 let registered = u32::try_from(found.len()).unwrap_or(u32::MAX);
                 let worst = if include_warning { Health::Warning } else { Health::Passing };
                 let targets = found.iter().filter(|endpoint| endpoint.status() <= worst);
-                let shares =
-                    if is_split { api.version_shares(&sender, &service) } else { VersionShares::default() };
+                let shares = if is_split {
+                    shares::of_versions(&registry.newest_view(&sender), &service)
+                } else {
+                    VersionShares::default()
+                };
                 let targets =
                     targets.map(|endpoint| (encode::target(endpoint), &endpoint.instance.service.tags[..]));
                 let others = found.iter().filter(|it| it.status() > worst).map(|it| &it.instance.service);
-                let labels =
-                    others.flat_map(|service| service.tags.iter().chain(service.meta.get("version")));
+                let labels = others.flat_map(shares::labels);
                 let (targets, more) = page::cut_at(
-                    shares.apply_beside(targets.collect(), labels.map(AsRef::as_ref)).into_iter(),
+                    shares.apply_beside(targets.collect(), labels).into_iter(),
                     limits::TARGETS_MAX,
                     limits::TARGETS_BYTES_MAX,
                 );

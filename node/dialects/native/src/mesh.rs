@@ -14,10 +14,7 @@ use spine_core::{
     stored::{ChainOptions, ConfigChange, ConfigKey},
 };
 use spine_model::config_entry::{self, Editable, Intentions, Splitter};
-use spine_proto::{
-    split::VersionShares,
-    v1::{self, mesh_server::Mesh},
-};
+use spine_proto::v1::{self, mesh_server::Mesh};
 use spine_registry::{
     access::{Demand, precheck},
     compiling,
@@ -269,14 +266,6 @@ impl Mesh for Api {
 }
 
 impl Api {
-    /// Shares of a service's versions in lookups. There are none for a sender who may not read its split.
-    pub(super) fn version_shares(&self, cx: &Context, service: &str) -> VersionShares {
-        let found =
-            self.registry.newest_view(cx).ask(&OneConfigEntry(ConfigKey::new(Splitter::KIND, service)));
-        let row = found.ok().and_then(|found| found.value);
-        row.map_or_default(|row| VersionShares::of(&typed::encode_split(&row)))
-    }
-
     /// Decodes and stores a config entry. Returns the index of the request, whether the entry was stored, and
     /// the entry.
     async fn put_json(

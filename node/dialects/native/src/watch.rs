@@ -5,7 +5,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, stream};
 use prost::Message;
-use spine_core::{Event, Index, Interest, Rejection, WatchedKeys};
+use spine_core::{ConfigKind, Event, Index, Interest, Rejection, Topic, WatchedKeys, stored::ConfigKey};
 use spine_proto::v1::{self, watch_server::Watch};
 use spine_registry::{
     memory::{Reservation, Use},
@@ -182,7 +182,15 @@ fn interest(topics: Vec<v1::Topic>) -> Result<Interest, Error> {
             Rejection::TooMany { what: "topics".into(), limit: limits::WATCH_TOPICS_MAX as u64 }.into()
         );
     }
-    let interest: Interest = topics.into_iter().map(decode::topic).collect::<Result<_, _>>()?;
+    let mut interest = Interest::new();
+    for topic in topics {
+        let topic = decode::topic(topic)?;
+        // The subsets of a split are part of its meaning.
+        if let Topic::ConfigEntry(split) = &topic {
+            interest.push(Topic::ConfigEntry(ConfigKey::new(ConfigKind::ServiceResolver, &split.name)));
+        }
+        interest.push(topic);
+    }
     if interest.is_empty() {
         return decode::invalid("a watch needs a topic");
     }

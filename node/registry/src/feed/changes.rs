@@ -11,6 +11,7 @@ use super::{
     Selector,
     list::{Lists, RowUpdate},
 };
+use crate::shares::{SharesOfVersions, VersionShares};
 
 /// Rows above which reading them would delay other tasks noticeably.
 const LARGE_ROWS: usize = 500;
@@ -33,6 +34,7 @@ pub(super) struct ListChange {
     pub(super) service: ServiceName,
     pub(super) index: Index,
     pub(super) rows: ChangedRows,
+    pub(super) shares: VersionShares,
 }
 
 /// Rows of a changed list.
@@ -66,6 +68,10 @@ impl Outdated {
                     note(&service, *index, None);
                 } else if let Topic::Node(node) = topic {
                     nodes.insert(node, *index);
+                } else if let Topic::ConfigEntry(key) = topic
+                    && let Ok(service) = ServiceName::parse(&key.name)
+                {
+                    note(&service, Index(0), None);
                 }
             }
             if let Change::Instance(key, delta) = change {
@@ -165,9 +171,10 @@ impl Outdated {
     /// Reads the rows, and returns the lists that differ.
     pub(super) fn read(self, state: &State, lists: &Lists) -> Vec<ListChange> {
         let changes = self.0.into_iter().filter_map(|(service, OutdatedRows { index, keys, is_whole })| {
+            let shares = SharesOfVersions(&service).ask(state).value;
             let Some(list) = lists.get(&service) else {
                 let (endpoints, index) = whole(state, &service);
-                return Some(ListChange { service, index, rows: ChangedRows::New(endpoints) });
+                return Some(ListChange { service, index, rows: ChangedRows::New(endpoints), shares });
             };
             let (updates, index) = if is_whole {
                 let (endpoints, index) = whole(state, &service);
@@ -179,8 +186,8 @@ impl Outdated {
                 };
                 (keys.into_iter().filter_map(update).collect(), index.max(list.index))
             };
-            let is_changed = !updates.is_empty() || index != list.index;
-            is_changed.then_some(ListChange { service, index, rows: ChangedRows::Updates(updates) })
+            let is_changed = !updates.is_empty() || index != list.index || shares != *list.shares;
+            is_changed.then_some(ListChange { service, index, rows: ChangedRows::Updates(updates), shares })
         });
         changes.collect()
     }

@@ -8,28 +8,43 @@ use spine_core::{
     ServiceAddress, ServiceDetails, Weights, codec::content_hash,
 };
 
+use crate::shares::{VersionShares, labels};
+
 /// Tagged addresses from which DNS takes the address of a family.
 const FAMILIES: [&str; 2] = ["lan_ipv4", "lan_ipv6"];
 
 /// Instance that gives the same records, and has nothing else. `None` if DNS doesn't serve it.
-pub(super) fn shown(endpoint: &Endpoint, tag: Option<&str>, only_passing: bool) -> Option<Endpoint> {
+pub(super) fn shown(
+    endpoint: &Endpoint,
+    tag: Option<&str>,
+    only_passing: bool,
+    shares: &VersionShares,
+) -> Option<Endpoint> {
     let Endpoint { node, instance, .. } = endpoint;
     let service = &instance.service;
     if !endpoint.status().is_served(only_passing) || tag.is_some_and(|tag| !service.has_dns_tag(tag)) {
         return None;
     }
     let alias = format!("{:016x}", content_hash(&(&node.name, &service.id, instance.create_index)));
+    // DNS replaces the service's own name by the address of the node. Only the DNS dialect knows the domains.
+    let may_be_own_name =
+        service.address.to_ascii_lowercase().contains(&format!("{}.service.", service.name.folded()));
     let has_address = !service.address.is_empty();
-    let is_at_node = endpoint.address() == &*node.definition.address;
+    let is_at_node = may_be_own_name || endpoint.address() == &*node.definition.address;
     // Only then does an SRV record name the node.
-    let is_named = is_at_node && endpoint.address().parse::<IpAddr>().is_ok();
+    let is_named = is_at_node && node.definition.address.parse::<IpAddr>().is_ok();
+    let weight = if tag.is_none() && shares.is_zero_for(labels(service)) { 0 } else { endpoint.weight() };
     let name = if is_named { node.name.clone() } else { NodeName::parse(&alias).ok()? };
     let node = Node {
         name: name.clone(),
         definition: NodeDefinition {
             id: Arc::default(),
             address: if is_at_node { node.definition.address.clone() } else { Arc::default() },
-            tagged_addresses: of_families(&node.definition.tagged_addresses, !has_address, Arc::clone),
+            tagged_addresses: of_families(
+                &node.definition.tagged_addresses,
+                !has_address || may_be_own_name,
+                Arc::clone,
+            ),
             meta: BTreeMap::new(),
         },
         details: NodeDetails::default(),
@@ -47,7 +62,7 @@ pub(super) fn shown(endpoint: &Endpoint, tag: Option<&str>, only_passing: bool) 
         port: service.port,
         socket_path: Arc::default(),
         meta: BTreeMap::new(),
-        weights: Weights { passing: endpoint.weight(), warning: endpoint.weight() },
+        weights: Weights { passing: weight, warning: weight },
         enable_tag_override: false,
     };
     let instance = Instance {

@@ -13,6 +13,7 @@ use spine_core::{
 use tokio::time::Instant;
 
 use super::{Encodings, Selector};
+use crate::shares::VersionShares;
 
 /// Memory of a list without rows, and of each row beside what it shares with the state.
 const LIST_BYTES: u64 = 1 << 10;
@@ -31,6 +32,7 @@ pub(super) struct List {
     rows: BTreeMap<InstanceKey, Arc<Row>>,
     /// Index of the service's answer.
     pub(super) index: Index,
+    pub(super) shares: Arc<VersionShares>,
     /// Changes after `floor`, the oldest first. Their numbers rise across all lists, so no position in a list
     /// that was dropped fits into its successor.
     changes: VecDeque<RowChange>,
@@ -88,6 +90,7 @@ impl List {
                 .map(|endpoint| (endpoint.instance.key(), Row::new(endpoint)))
                 .collect(),
             index,
+            shares: Arc::default(),
             changes: VecDeque::new(),
             floor,
             changes_bytes: 0,

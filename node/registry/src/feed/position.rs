@@ -14,7 +14,7 @@ use super::{
     list::{List, Row},
     reader::{Reader, ShownRow},
 };
-use crate::{limits::FEED_PIECE_BYTES, registry::Error};
+use crate::{limits::FEED_PIECE_BYTES, registry::Error, shares::VersionShares};
 
 /// Rows and changes that one step visits.
 const STEP_ROWS: usize = 256;
@@ -29,6 +29,8 @@ pub(super) struct Position {
     copy: ClientCopy,
     /// Head of the last complete update.
     head: Option<ListHead>,
+    /// Shares of the list at the last step.
+    shares: Arc<VersionShares>,
     /// False while the client must not learn that the service exists.
     is_mentioned: bool,
 }
@@ -81,7 +83,7 @@ impl Position {
     /// Position of a client without a copy. With `is_mentioned`, it gets an update even for an empty list.
     pub(super) fn new(is_mentioned: bool) -> Self {
         let (taken, sum, copy) = (TakenRows::None, RowSum::default(), ClientCopy::Unknown);
-        Self { number: 0, taken, sum, copy, head: None, is_mentioned }
+        Self { number: 0, taken, sum, copy, head: None, shares: Arc::default(), is_mentioned }
     }
 
     /// Position of a client whose copy has this digest.
@@ -114,11 +116,20 @@ impl Position {
         if self.number < list.floor() {
             self.restart();
         }
+        if self.shares != list.shares {
+            self.shares = list.shares.clone();
+            if reader.is_dns() {
+                // They are part of its rows.
+                self.restart();
+            } else if self.gets_shares(reader, form) {
+                self.head = None;
+            }
+        }
         if self.taken == TakenRows::None {
             (self.number, self.sum) = (list.newest(), RowSum::default());
         }
         let (pairs, work) = self.take(list);
-        let (pairs, index) = show(&pairs, reader, list.index)?;
+        let (pairs, index) = show(&pairs, reader, list)?;
         let is_done = self.number == list.newest() && self.taken == TakenRows::All;
         let (mut removed, mut instances) = (Vec::new(), Vec::new());
         for RowPair { before, after, encodings } in pairs {
@@ -156,8 +167,18 @@ impl Position {
             (true, false) => ClientCopy::Incomplete,
             (true, true) => ClientCopy::Complete,
         };
-        let update = ListUpdate { service: service.clone(), form, reset, removed, instances, head };
+        let shares = if is_done && self.gets_shares(reader, form) {
+            VersionShares::clone(&self.shares)
+        } else {
+            VersionShares::default()
+        };
+        let update = ListUpdate { service: service.clone(), form, reset, removed, instances, head, shares };
         Ok(Step { update: Some(update), is_done, work })
+    }
+
+    /// True if the client is told the shares. Whoever may read an instance may read the split of its service.
+    fn gets_shares(&self, reader: &Reader<'_>, form: Form) -> bool {
+        form == Form::Stored && !reader.is_dns() && self.sum.shown > 0
     }
 
     /// Advances by one piece: changes of the taken rows, and then further rows. Also returns the work.
@@ -221,7 +242,7 @@ impl Position {
             after: change.after.as_deref(),
             encodings: None,
         });
-        let (pairs, _) = show(&pairs.collect::<Vec<_>>(), reader, list.index)?;
+        let (pairs, _) = show(&pairs.collect::<Vec<_>>(), reader, list)?;
         for (change, pair) in changes.iter().zip(pairs) {
             self.sum.replace(pair.after.as_ref(), pair.before.as_ref());
             if self.sum.digest == digest {
@@ -241,10 +262,10 @@ type SeenRow = Option<ShownRow>;
 fn show<'a>(
     pairs: &[RowPair<'a, &'a Row>],
     reader: &Reader<'_>,
-    index: Index,
+    list: &List,
 ) -> Result<(Vec<RowPair<'a, SeenRow>>, Index), Error> {
     let rows: Vec<_> = pairs.iter().flat_map(|pair| pair.before.into_iter().chain(pair.after)).collect();
-    let (shown, index) = reader.show(&rows, index)?;
+    let (shown, index) = reader.show(&rows, list)?;
     let mut shown = shown.into_iter();
     let pairs = pairs.iter().map(|pair| RowPair {
         before: pair.before.and_then(|_| shown.next()),

@@ -9,8 +9,8 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use spine_core::{
-    Change, Dialect, Event, EventsFrom, GovernanceRowId, HeadOf, Index, Members, Query, ServiceHealth,
-    ServiceName, State, Topic, access::Mode,
+    Change, ConfigKind, Dialect, Event, EventsFrom, GovernanceRowId, HeadOf, Index, Members, Query,
+    ServiceHealth, ServiceName, State, Topic, access::Mode,
 };
 use tokio::{
     sync::{Notify, Semaphore, watch},
@@ -34,7 +34,14 @@ use crate::{
 };
 
 /// Topics of all changes that concern lists or rights.
-const INTEREST: [Topic; 4] = [Topic::Nodes, Topic::Checks, Topic::Instances, Topic::Governance];
+const INTEREST: [Topic; 6] = [
+    Topic::Nodes,
+    Topic::Checks,
+    Topic::Instances,
+    Topic::Governance,
+    Topic::ConfigKind(ConfigKind::ServiceSplitter),
+    Topic::ConfigKind(ConfigKind::ServiceResolver),
+];
 /// Longest and shortest pause between two questions to the leader. Followers that want one sooner share it.
 const CONFIRM_EVERY: Duration = Duration::from_millis(500);
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
@@ -335,13 +342,14 @@ impl Task {
         let mut followers = feed.followers.lock();
         let before = published.progress;
         let mut bytes = self.memory.bytes();
-        for ListChange { service, index, rows } in changes {
+        for ListChange { service, index, rows, shares } in changes {
             followers.mark_list(&service, before, &mut woken);
             let Published { lists, last_number, .. } = &mut *published;
             match rows {
                 ChangedRows::New(endpoints) => {
                     *last_number += 1;
-                    let list = List::new(endpoints, index, *last_number, now);
+                    let mut list = List::new(endpoints, index, *last_number, now);
+                    list.shares = shares.into();
                     bytes += list.memory();
                     lists.insert(service, list);
                 }
@@ -349,6 +357,7 @@ impl Task {
                     let Some(list) = lists.get_mut(&service) else { continue };
                     bytes -= list.memory();
                     list.index = index;
+                    list.shares = shares.into();
                     for update in updates {
                         *last_number += 1;
                         list.apply(update, *last_number, now);

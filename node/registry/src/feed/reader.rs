@@ -10,7 +10,7 @@ use spine_core::{
 
 use super::{
     DnsAccess, DnsScope, DnsSource, dns,
-    list::{self, Row},
+    list::{self, List, Row},
     publisher::Published,
 };
 use crate::{
@@ -126,19 +126,19 @@ impl<'a> Reader<'a> {
         Self { view: View::new(published.governance.clone(), &rights.cx, access), rights }
     }
 
-    /// Returns each row as the reader sees it, if at all, and its index of a list with `index`.
+    /// Returns each row as the reader sees it, if at all, and its index of their list.
     ///
     /// # Errors
     /// The credential isn't valid any more.
-    pub(super) fn show(&self, rows: &[&Row], index: Index) -> Result<(Vec<Option<ShownRow>>, Index), Error> {
-        let answer = self.view.ask(&ListedRows::new(rows, index))?;
+    pub(super) fn show(&self, rows: &[&Row], list: &List) -> Result<(Vec<Option<ShownRow>>, Index), Error> {
+        let answer = self.view.ask(&ListedRows::new(rows, list.index))?;
         let mut readable = answer.value.into_iter().peekable();
         let shown = rows.iter().map(|row| {
             let endpoint = readable.next_if(|next| Arc::ptr_eq(&next.instance, &row.endpoint.instance))?;
             let mut checks = endpoint.checks.iter().zip(&row.endpoint.checks);
             let endpoint = match &self.rights.dns {
                 Some((scope, settings)) => {
-                    dns::shown(&endpoint, scope.tag.as_deref(), settings.only_passing)?
+                    dns::shown(&endpoint, scope.tag.as_deref(), settings.only_passing, &list.shares)?
                 }
                 None if checks.all(|(seen, listed)| Arc::ptr_eq(seen, listed)) => {
                     return Some(ShownRow { endpoint, hash: row.hash(), is_unchanged: true });
@@ -148,7 +148,12 @@ impl<'a> Reader<'a> {
             Some(ShownRow { hash: list::hash(&endpoint), endpoint, is_unchanged: false })
         });
         // The index would tell a host of changes that DNS doesn't show.
-        Ok((shown.collect(), if self.rights.dns.is_some() { Index(0) } else { answer.index }))
+        Ok((shown.collect(), if self.is_dns() { Index(0) } else { answer.index }))
+    }
+
+    /// True if the reader gets only what DNS shows.
+    pub(super) fn is_dns(&self) -> bool {
+        self.rights.dns.is_some()
     }
 
     /// True if the reader is told that rows are left out. As in Consul, that needs a credential.

@@ -75,7 +75,7 @@ pub(super) fn follow(
         ChainNode::Router { service, routes } => Some(route_for_all(view, service, routes)?),
         ChainNode::Splitter { .. } | ChainNode::Resolver(_) => None,
     };
-    let arrival = arrival(view, calls, route.map_or(&chain.start, |route| &route.next))?;
+    let arrival = arrival(calls, route.map_or(&chain.start, |route| &route.next))?;
     Some(match arrival {
         Arrival::Nowhere(end) if route.is_some_and(|route| route.definition.is_some()) => {
             Arrival::Nowhere(DeadEnd { kind: ConfigKind::ServiceRouter, ..end })
@@ -97,7 +97,7 @@ fn route_for_all<'a>(view: &View, service: &str, routes: &'a [ChainRoute]) -> Op
 }
 
 /// End of the calls that reach a splitter or a resolver.
-fn arrival(view: &View, calls: Calls<'_>, node: &str) -> Option<Arrival> {
+fn arrival(calls: Calls<'_>, node: &str) -> Option<Arrival> {
     match calls.chain.nodes.get(node)? {
         ChainNode::Splitter { service, splits } => {
             let mut shares = BTreeMap::new();
@@ -105,8 +105,7 @@ fn arrival(view: &View, calls: Calls<'_>, node: &str) -> Option<Arrival> {
                 let resolver = calls.resolver_of(split)?;
                 shares.insert(&split.next, (resolver, calls.select(resolver)));
             }
-            let entry = whole(view, &OneConfigEntry(ConfigKey::new(ConfigKind::ServiceSplitter, service)))?;
-            let successors = entry.and_then(|row| calls.successors(&row.content, splits));
+            let successors = calls.successors(service, splits);
             Some(match Division::of(splits, |split| &shares[&split.next].1, successors.as_ref()) {
                 Division::Shares => Arrival::AsConfigured,
                 Division::Successors => Arrival::Successors,

@@ -148,7 +148,11 @@ async def _follow_split(transport: Transport, service: Service, has_result: asyn
     watch = SplitWatch(service.name)
     while True:
         try:
-            service.learn_shares(watch.answered(await transport.request(watch.ask(time.monotonic()))))
+            response = await transport.request(watch.ask(time.monotonic()))
+            subsets = None
+            if split.has_split(response):
+                subsets = await transport.request(split.subsets_request(service.name))
+            service.learn_shares(watch.answered(response, subsets))
         except Exception:
             # The last shares remain in use. The other task reports an outage.
             watch.failed()

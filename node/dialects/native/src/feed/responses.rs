@@ -1,6 +1,6 @@
 //! Messages of a stream.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use prost::Message;
@@ -52,6 +52,8 @@ struct ListUpdate {
     digest: u64,
     #[prost(uint64, tag = "11")]
     credential_expires_ms: u64,
+    #[prost(btree_map = "string, uint32", tag = "12")]
+    version_shares: BTreeMap<String, u32>,
 }
 
 /// Encodes a piece of a list.
@@ -68,6 +70,7 @@ pub(super) fn update(subscription: u64, piece: &feed::ListUpdate) -> Result<Foll
         service: piece.service.to_string(),
         reset: piece.reset,
         removed: removed.collect(),
+        version_shares: piece.shares.0.clone(),
         ..ListUpdate::default()
     };
     for instance in &piece.instances {

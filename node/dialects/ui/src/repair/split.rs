@@ -76,7 +76,7 @@ fn change(visit: &Visit, row: &StoredRow<ConfigEntry>, typed: &str) -> Result<Ch
         Line::from([strong(shown(split)), text(format!("{old}% → {}%", split.percent()))])
     };
     let mut effect: Vec<_> = after.splits.iter().enumerate().map(line).collect();
-    let reach = "A split steers the mesh, and Spine's clients if it was made with --lookups. DNS and Consul's API ignore it.";
+    let reach = "A split between versions steers the mesh and Spine's clients. DNS leaves out the share 0. Consul's lists stay complete.";
     effect.push(quiet(reach).into());
 
     let warning = |(position, split): (usize, &Split)| {

@@ -216,8 +216,7 @@ impl<'a> Builder<'a> {
     /// Shares of a splitter. The share of a subset without healthy instances goes to the others that have a
     /// share.
     fn shares(&mut self, node: &'a str, service: &str, splits: &'a [ChainSplit]) -> WeightedCluster {
-        let entry = self.config.entries.get(&ConfigKey::new(ConfigKind::ServiceSplitter, service));
-        let successors = entry.and_then(|row| self.calls.successors(&row.content, splits));
+        let successors = self.calls.successors(service, splits);
         let selection_of = |split: &ChainSplit| &self.destinations[&*split.next].selection;
         let division = Division::of(splits, selection_of, successors.as_ref());
         // Their cluster exists beforehand. A route would have to wait for a new one, and calls would fail meanwhile.

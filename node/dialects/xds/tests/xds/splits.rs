@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use spine_core::{Dialect, ServiceName};
-use spine_proto::{split::VersionShares, v1};
+use spine_proto::{split::version_of, v1};
 use spine_registry::{Context, Read, reach::outages};
 use spine_xds::{Identity, ResourceType};
 
@@ -24,9 +24,9 @@ fn shares(case: &Value) -> impl Iterator<Item = (&String, &Value)> {
     case["shares"].as_object().unwrap().iter()
 }
 
-fn meta(case: &Value) -> BTreeMap<String, String> {
-    let ends = case["ends_with_versions"].to_string();
-    [("spine-lookups".into(), "true".into()), ("spine-ends-with-versions".into(), ends)].into()
+/// Filter of a subset.
+fn filter(case: &Value, subset: &str) -> String {
+    case["filters"][subset].as_str().map_or_else(|| format!("{subset} in Service.Tags"), str::to_owned)
 }
 
 fn percents(weights: &BTreeMap<String, u64>) -> Value {
@@ -50,15 +50,12 @@ fn server(case: &Value) -> TestServer {
     for version in versions(&case["failing"]) {
         server.http("PUT", &version.replace('v', "/v1/agent/check/fail/api-"), "").unwrap();
     }
-    let subsets: Value = shares(case)
-        .map(|(version, _)| (version, json!({"Filter": format!("{version} in Service.Tags")})))
-        .collect();
+    let subsets: Value =
+        shares(case).map(|(version, _)| (version, json!({"Filter": filter(case, version)}))).collect();
     server.configure(&json!({"Kind": "service-resolver", "Name": "api", "Subsets": subsets})).unwrap();
     let splits: Value =
         shares(case).map(|(version, percent)| json!({"ServiceSubset": version, "Weight": percent})).collect();
-    server
-        .configure(&json!({"Kind": "service-splitter", "Name": "api", "Splits": splits, "Meta": meta(case)}))
-        .unwrap();
+    server.configure(&json!({"Kind": "service-splitter", "Name": "api", "Splits": splits})).unwrap();
     server
 }
 
@@ -100,22 +97,22 @@ fn proxies_call_the_versions_of_each_case_and_the_overview_tells_if_there_is_non
 #[test]
 fn lookups_call_the_versions_of_each_case() {
     for case in serde_json::from_str::<Vec<Value>>(CASES).unwrap() {
-        let share = |(version, percent): (&String, &Value)| v1::SplitShare {
-            subset: version.clone(),
-            percent: percent.as_f64().unwrap(),
-            ..Default::default()
-        };
-        let split = v1::ServiceSplit {
-            shares: shares(&case).map(share).collect(),
-            meta: meta(&case),
-            ..Default::default()
-        };
+        let view = server(&case).local.newest_view(&Context::new(Dialect::Native));
+        let split = spine_registry::shares::of_versions(&view, &ServiceName::parse("api").unwrap());
         let target =
             |version: &str| v1::ResolvedTarget { version: version.into(), weight: 1, ..Default::default() };
         let healthy = versions(&case["healthy"]).map(|version| (target(version), &[] as &[&str])).collect();
-        let called = VersionShares::of(&split).apply_beside(healthy, versions(&case["failing"]));
+        let called = split.apply_beside(healthy, versions(&case["failing"]));
         let weights = called.into_iter().map(|target| (target.version, target.weight.into())).collect();
         assert_eq!(percents(&weights), case["client"], "{}", case["case"]);
+    }
+}
+
+#[test]
+fn a_filter_selects_the_version_of_each_case() {
+    let cases = include_str!("../../../../../tests/vectors/version_filters.json");
+    for (filter, version) in serde_json::from_str::<BTreeMap<String, Option<String>>>(cases).unwrap() {
+        assert_eq!(version_of(&filter), version.as_deref(), "{filter}");
     }
 }
 
@@ -133,8 +130,7 @@ fn an_overview_counts_the_services_that_are_too_large_to_examine() {
 /// A route to a new cluster would have to wait for it, while the old one is empty already.
 #[test]
 fn a_proxy_has_the_successors_before_the_last_version_with_a_share_leaves() {
-    let case =
-        json!({"healthy": ["v1", "v3"], "failing": [], "shares": {"v1": 100}, "ends_with_versions": true});
+    let case = json!({"healthy": ["v1", "v3"], "failing": [], "shares": {"v1": 100}});
     let server = server(&case);
     let mut client = FakeClient::connect(&server, ClientSettings::new(sidecar_of("web-9"), false));
     let clusters = |client: &FakeClient| json!(client.resources(ResourceType::Cluster));
