@@ -148,7 +148,10 @@ struct Truth {
     /// Registries
     #[arg(long, value_delimiter = ',', default_value = "spine,consul")]
     target: Vec<truth::record::Registry>,
-    /// Seeds. Each is a trial for each registry
+    /// Sizes of the fleet
+    #[arg(long, value_delimiter = ',', default_value = "large,small")]
+    shape: Vec<truth::record::Shape>,
+    /// Seeds. Each is a trial for each registry and shape
     #[arg(long, value_delimiter = ',', default_value = "1,2,3,4,5")]
     seed: Vec<u64>,
     /// Events, in their order. Default: the week of each seed
@@ -475,12 +478,13 @@ impl Hosts {
 
 impl Truth {
     fn run(self) -> Result<TruthReport, Box<dyn Error>> {
-        let Self { target, seed, event, jobs, directory } = self;
+        let Self { target, shape, seed, event, jobs, directory } = self;
         let directory =
             directory.unwrap_or_else(|| format!("jepsen-results/{}-truth", unix_seconds()).into());
         let seeds = seed.into_iter().collect();
         println!("writing to {}", directory.display());
-        let plan = TruthPlan { registries: each_once(&target), seeds, events: event, jobs, directory };
+        let (registries, shapes) = (each_once(&target), each_once(&shape));
+        let plan = TruthPlan { registries, shapes, seeds, events: event, jobs, directory };
         Ok(truth::run(&plan, |trial, result| match result {
             Ok(()) => println!("{trial} is done"),
             Err(error) => eprintln!("{trial}: {error}"),

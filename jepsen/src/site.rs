@@ -27,7 +27,10 @@ use rustix::{
 };
 use spine_testbed::{process::Process, wait};
 
-use crate::net::{Host, Matrix, Network, Node};
+use crate::{
+    db::fake_clock::FakeClock,
+    net::{Host, Matrix, Network, Node},
+};
 
 /// Time limit of each command, and of each wait for a cluster. `cargo x` builds the servers like this program,
 /// and only optimized ones are judged by their speed.
@@ -162,15 +165,32 @@ impl Site {
         self.note(&format!("# {name} has the address {} now", self.address(name)))
     }
 
+    /// Gives a machine another address while it runs. A second call gives the first one back.
+    pub(crate) fn change_address(&mut self, name: &str) -> io::Result<()> {
+        self.network.change_address(self.machines[name].host)?;
+        self.note(&format!("# {name} has the address {} now", self.address(name)))
+    }
+
     pub(crate) fn address(&self, name: &str) -> Ipv4Addr {
-        self.machines[name].host.address()
+        self.matrix().address(self.machines[name].host)
     }
 
     /// Starts the server or the agent of a machine, in the place of the one that runs.
     pub(crate) fn start(&mut self, name: &str, line: &str) -> io::Result<()> {
+        self.start_with_clock(name, line, None)
+    }
+
+    /// The same, with a wall clock of its own until its next start.
+    pub(crate) fn start_with_clock(
+        &mut self,
+        name: &str,
+        line: &str,
+        clock: Option<&FakeClock>,
+    ) -> io::Result<()> {
         self.stop(name)?;
         self.note(&format!("{name}$ {line} &"))?;
         let mut command = self.command(name, line);
+        command.envs(clock.into_iter().flat_map(FakeClock::environment));
         let machine = self.machines.get_mut(name).expect("the machine exists");
         machine.service = Some(line.to_owned());
         self.network.inside(machine.host, || machine.process.start(&mut command))?

@@ -322,6 +322,12 @@ pub fn program(name: &str) -> io::Result<PathBuf> {
     found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?.canonicalize()
 }
 
+/// Finds the interpreter that has `hms_spine` and Patroni. Its links aren't resolved: they lead out of a
+/// virtual environment.
+pub(crate) fn python() -> io::Result<PathBuf> {
+    env::var_os("SPINE_PYTHON_BINARY").map_or_else(|| Ok("python3".into()), std::path::absolute)
+}
+
 /// Finds the binary of the previous release: `SPINE_OLD_BIN`.
 ///
 /// # Errors

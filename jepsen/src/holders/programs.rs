@@ -87,7 +87,7 @@ impl Programs {
 
     fn start_side(&mut self, fleet: &Fleet, contest: Contest, side: Side) -> io::Result<()> {
         let (name, actions) = (contest.name(), self.actions(contest, side));
-        let mut holder = Command::new(python()?);
+        let mut holder = Command::new(db::python()?);
         holder.arg("-B").arg(self.directory.join("holder.py")).arg(&actions);
         let command = match contest.program {
             Program::PatroniConsul | Program::PatroniEtcd => {
@@ -149,7 +149,7 @@ impl Programs {
             "--mount-proc",
             "--kill-child",
         ]);
-        patroni.arg(python()?).args(["-m", "patroni"]).arg(file);
+        patroni.arg(db::python()?).args(["-m", "patroni"]).arg(file);
         Ok(patroni)
     }
 
@@ -218,12 +218,6 @@ fn under_lock(program: &Path, arguments: &[&str], holder: &Command) -> Command {
     shell.arg(holder.get_program()).args(holder.get_args());
     shell.args(["command", &COMMAND_STOPS_IN.as_secs().to_string()]);
     shell
-}
-
-/// Finds the interpreter that has `hms_spine` and Patroni. Its links aren't resolved: they lead out of a
-/// virtual environment.
-fn python() -> io::Result<PathBuf> {
-    env::var_os("SPINE_PYTHON_BINARY").map_or_else(|| Ok("python3".into()), std::path::absolute)
 }
 
 /// Finds the programs of Debian's newest Postgres.

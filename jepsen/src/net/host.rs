@@ -58,6 +58,14 @@ impl Namespace {
             Ok(tun)
         })?
     }
+
+    /// Replaces the host's address. Its sockets stay open.
+    pub(super) fn replace_address(&self, old: Ipv4Addr, new: Ipv4Addr) -> io::Result<()> {
+        self.inside(|| {
+            ip(&["addr", "del", &format!("{old}/24"), "dev", DEVICE])?;
+            ip(&["addr", "add", &format!("{new}/24"), "dev", DEVICE])
+        })?
+    }
 }
 
 /// The device's name in each namespace.

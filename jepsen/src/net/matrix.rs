@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
+    net::Ipv4Addr,
     sync::Arc,
     time::Duration,
 };
@@ -57,6 +58,8 @@ struct MatrixState {
     cut: BTreeSet<Direction>,
     links: BTreeMap<Direction, Link>,
     counts: BTreeMap<Direction, Counts>,
+    /// Hosts that have their second address.
+    moved: BTreeSet<Host>,
 }
 
 /// Rules of an earlier time. Dropping them puts them in force again.
@@ -120,6 +123,26 @@ impl Matrix {
         let state = self.0.lock();
         let counts = directions.iter().filter_map(|direction| state.counts.get(direction));
         counts.map(|counts| counts.cut).sum()
+    }
+
+    /// Returns the address that a host has now.
+    pub fn address(&self, host: Host) -> Ipv4Addr {
+        if self.0.lock().moved.contains(&host) { host.second_address() } else { host.address() }
+    }
+
+    /// Sends a host's packets to the other of its two addresses from now on.
+    pub(super) fn change_address(&self, host: Host) {
+        let mut state = self.0.lock();
+        if !state.moved.remove(&host) {
+            state.moved.insert(host);
+        }
+    }
+
+    /// Returns the host that has this address now.
+    pub(super) fn owner(&self, address: Ipv4Addr) -> Option<Host> {
+        let moved = &self.0.lock().moved;
+        let by_first = Host::at(address).filter(|host| !moved.contains(host));
+        by_first.or_else(|| moved.iter().copied().find(|host| host.second_address() == address))
     }
 
     /// Returns the treatment of a packet that is sent now; `None`: its direction is cut.
@@ -188,6 +211,16 @@ mod tests {
         assert_eq!([(A, B), (B, A)].map(|way| matrix.admit(way)), [Some(Link { loss: 0.5, ..slow }), None]);
         drop(saved);
         assert_eq!([(A, B), (B, A)].map(|way| matrix.admit(way)), [Some(slow), Some(Link::default())]);
+    }
+
+    #[test]
+    fn a_host_has_one_address_at_a_time() {
+        let matrix = Matrix::default();
+        let owners = || [A.address(), A.second_address()].map(|address| matrix.owner(address));
+        matrix.change_address(A);
+        assert_eq!(owners(), [None, Some(A)]);
+        matrix.change_address(A);
+        assert_eq!(owners(), [Some(A), None]);
     }
 
     #[test]

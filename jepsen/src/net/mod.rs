@@ -63,6 +63,11 @@ impl Host {
         Ipv4Addr::new(10, 77, 0, last)
     }
 
+    /// Returns the address that it has after [`Network::change_address`].
+    const fn second_address(self) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.address().to_bits() + CLIENTS as u32)
+    }
+
     /// Returns the host that has this address. A server with this number need not exist.
     pub const fn at(address: Ipv4Addr) -> Option<Self> {
         match address.octets() {
@@ -127,12 +132,22 @@ impl Network {
     /// # Errors
     /// The host doesn't exist.
     pub fn inside<T: Send>(&self, host: Host, work: impl FnOnce() -> T + Send) -> io::Result<T> {
-        let (_, namespace) = self
-            .hosts
-            .iter()
-            .find(|(known, _)| *known == host)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no host {host}")))?;
-        namespace.inside(work)
+        self.namespace(host)?.inside(work)
+    }
+
+    /// Gives a running host the other of its two addresses, as DHCP may. Packets to the old one are dropped.
+    ///
+    /// # Errors
+    /// The host doesn't exist, or the program `ip` fails.
+    pub fn change_address(&self, host: Host) -> io::Result<()> {
+        let old = self.matrix.address(host);
+        self.matrix.change_address(host);
+        self.namespace(host)?.replace_address(old, self.matrix.address(host))
+    }
+
+    fn namespace(&self, host: Host) -> io::Result<&Namespace> {
+        let found = self.hosts.iter().find(|(known, _)| *known == host).map(|(_, namespace)| namespace);
+        found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no host {host}")))
     }
 }
 

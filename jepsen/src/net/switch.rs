@@ -127,7 +127,7 @@ impl PacketMover {
 
     /// Applies the rules to a packet that a host has sent.
     fn take(&mut self, from: Host, packet: &[u8]) {
-        let Some(to) = destination(packet) else { return };
+        let Some(to) = destination(packet).and_then(|address| self.matrix.owner(address)) else { return };
         let direction = (from, to);
         let Some(link) = self.matrix.admit(direction) else {
             return;
@@ -190,12 +190,12 @@ impl PacketMover {
 
 /// Returns the destination of an IPv4 packet. Other packets, such as the kernel's search for IPv6 routers,
 /// have none.
-fn destination(packet: &[u8]) -> Option<Host> {
+fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
     if packet.first()? >> 4 != 4 {
         return None;
     }
     let address: [u8; 4] = packet.get(16..20)?.try_into().ok()?;
-    Host::at(Ipv4Addr::from(address))
+    Some(address.into())
 }
 
 impl Ord for PacketInTransit {
@@ -220,18 +220,14 @@ impl Eq for PacketInTransit {}
 
 #[cfg(test)]
 mod tests {
-    use super::{Host, destination};
-    use crate::net::Node;
+    use super::destination;
 
     #[test]
     fn finds_the_addressee_of_ipv4_alone() {
         let mut packet = [0; 20];
         packet[0] = 0x45;
         packet[16..].copy_from_slice(&[10, 77, 0, 2]);
-        assert_eq!(destination(&packet), Some(Host::Node(Node(2))));
-        packet[19] = 250;
-        assert_eq!(destination(&packet), None, "nobody there");
-        packet[19] = 2;
+        assert_eq!(destination(&packet), Some([10, 77, 0, 2].into()));
         packet[0] = 0x60;
         assert_eq!(destination(&packet), None, "IPv6");
         assert_eq!(destination(&[0x45]), None, "too short");

@@ -5,6 +5,8 @@ use std::{
     fs::File,
     io::{self, Write},
     net::{Ipv4Addr, SocketAddr},
+    path::Path,
+    process::Command,
     sync::Arc,
     time::Duration,
 };
@@ -12,24 +14,29 @@ use std::{
 use parking_lot::Mutex;
 use serde_json::Value;
 use spine_client::{Client, proto::ResolveRequest};
+use spine_testbed::process::Process;
 use tokio::{
+    net::UdpSocket,
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
 use super::{
     fleet::{CALLING_HOST, Fleet, SERVERS},
-    instances::{CHECK_INTERVAL, Expected, Living, MESH_SERVICE, TAG},
+    instances::{CHECK_INTERVAL, Expected, Living, MESH_SERVICE, Selection, TAG},
     record::{Api, EventRecord, View, WrongTime},
     week::Event,
 };
 use crate::{
     access::Access,
     client::{dns, http_builder},
+    db,
 };
 
 /// Port of the calling host at which Envoy offers the mesh's service.
 pub(super) const UPSTREAM_PORT: u16 = 9001;
+/// Port of the calling host at which `caller.py` answers.
+const PYTHON_PORT: u16 = 9002;
 const ROUND: Duration = Duration::from_secs(1);
 const CALL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a caller gives up.
@@ -66,6 +73,7 @@ enum Mistake {
     Dead(Vec<Ipv4Addr>),
     DeadInsteadOfNone,
     Missing(Vec<Ipv4Addr>),
+    Empty,
     Unanswered(String),
 }
 
@@ -102,6 +110,7 @@ impl Callers {
                 };
                 clients.push(LookupClient::Grpc(builder.build().map_err(io::Error::other)?.into()));
             }
+            clients.extend(is_at_agent.then_some(LookupClient::Python));
             for client in clients {
                 let view = View { api: client.api(), is_at_agent };
                 callers.0.lock().views.entry(view).or_default();
@@ -121,8 +130,19 @@ impl Callers {
         Ok(callers)
     }
 
-    pub(super) fn use_server(&self, server: &'static str) {
-        self.0.lock().server = server;
+    /// Starts the program that looks services up with the Python client.
+    pub(super) fn start_python(fleet: &Fleet, directory: &Path) -> io::Result<Process> {
+        let mut python = Command::new(db::python()?);
+        python.args(["-B", "-c", include_str!("caller.py"), &PYTHON_PORT.to_string()]);
+        let mut process = Process::new("python", directory.join("python.log"));
+        fleet.site.inside(CALLING_HOST, || process.start(&mut python))??;
+        Ok(process)
+    }
+
+    /// Lets the callers at a server use another one than this.
+    pub(super) fn avoid_server(&self, avoided: &str) {
+        self.0.lock().server =
+            SERVERS.into_iter().find(|server| *server != avoided).expect("there are three");
     }
 
     /// True if all views are right, and the last call through Envoy has succeeded.
@@ -154,8 +174,9 @@ impl Callers {
         living: Living,
         mut services: Vec<&'static str>,
     ) {
-        // The native API follows a rollout's split, and then leaves living instances out on purpose.
-        services.retain(|service| view.api != Api::Grpc || *service != MESH_SERVICE);
+        // Only Consul's lists ignore splits. The harness doesn't know the shares during a rollout.
+        let by_name = if view.api == Api::Http { Selection::All } else { Selection::WithShare };
+        services.retain(|service| by_name == Selection::All || *service != MESH_SERVICE);
         let mut rounds = interval(ROUND);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for by_tag in services.iter().cycle() {
@@ -165,14 +186,17 @@ impl Callers {
             }
             let began = Instant::now();
             let mut lookups = JoinSet::new();
-            for (service, by_tag) in services.iter().map(|service| (*service, false)).chain([(*by_tag, true)])
-            {
-                let (client, living) = (client.clone(), living.clone());
+            let all = services.iter().map(|service| (*service, by_name));
+            for (service, selection) in all.chain([(*by_tag, Selection::Tagged)]) {
+                let (client, living, by_tag) =
+                    (client.clone(), living.clone(), selection == Selection::Tagged);
                 lookups.spawn(async move {
-                    let before = living.expected(service, by_tag);
+                    let before = living.expected(service, selection);
                     let answer = timeout(ANSWER_WITHIN, client.ask(service, by_tag)).await;
                     let answer = answer.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
-                    (service, mistakes(answer, &before, &living.expected(service, by_tag)))
+                    let mut found = mistakes(answer, &before, &living.expected(service, selection));
+                    found.retain(|mistake| !by_tag || *mistake != Mistake::Empty);
+                    (service, found)
                 });
             }
             let found = lookups.join_all().await;
@@ -188,7 +212,7 @@ impl Callers {
             calls.tick().await;
             let response = http.get(format!("http://127.0.0.1:{UPSTREAM_PORT}/")).send().await;
             let failure = response.and_then(reqwest::Response::error_for_status).err();
-            let has_instance = !living.expected(MESH_SERVICE, false).required.is_empty();
+            let has_instance = !living.expected(MESH_SERVICE, Selection::All).required.is_empty();
             // A service that has lost all its instances gets calls again once a check has found one of them.
             if !has_instance {
                 excused_until = Instant::now() + CHECK_INTERVAL;
@@ -215,6 +239,7 @@ impl Tally {
                     Mistake::Dead(_) => &mut round.dead,
                     Mistake::DeadInsteadOfNone => &mut round.dead_instead_of_none,
                     Mistake::Missing(_) => &mut round.missing,
+                    Mistake::Empty => &mut round.empty,
                     Mistake::Unanswered(_) => &mut round.unanswered,
                 } = span;
             }
@@ -223,6 +248,7 @@ impl Tally {
         wrong.dead += round.dead;
         wrong.dead_instead_of_none += round.dead_instead_of_none;
         wrong.missing += round.missing;
+        wrong.empty += round.empty;
         wrong.unanswered += round.unanswered;
         *right_rounds =
             if found.iter().all(|(_, mistakes)| mistakes.is_empty()) { *right_rounds + 1 } else { 0 };
@@ -249,6 +275,7 @@ fn mistakes(answer: Result<BTreeSet<Ipv4Addr>, String>, before: &Expected, after
     }
     if !missing.is_empty() {
         found.push(Mistake::Missing(missing));
+        found.extend(listed.is_disjoint(&ever).then_some(Mistake::Empty));
     }
     found
 }
@@ -259,6 +286,7 @@ enum LookupClient {
     Http(reqwest::Client),
     Dns,
     Grpc(Arc<Client>),
+    Python,
 }
 
 impl LookupClient {
@@ -267,6 +295,7 @@ impl LookupClient {
             Self::Http(_) => Api::Http,
             Self::Dns => Api::Dns,
             Self::Grpc(_) => Api::Grpc,
+            Self::Python => Api::Python,
         }
     }
 
@@ -280,7 +309,11 @@ impl LookupClient {
                 let body = async { http.get(url).send().await?.error_for_status()?.bytes().await }.await;
                 let body = body.map_err(|error| error.to_string())?;
                 let rows: Vec<Value> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
-                rows.iter().map(|row| parse(row["Service"]["Address"].as_str().unwrap_or_default())).collect()
+                let address = |row: &Value| {
+                    let own = row["Service"]["Address"].as_str().filter(|address| !address.is_empty());
+                    parse(own.or(row["Node"]["Address"].as_str()).unwrap_or_default())
+                };
+                rows.iter().map(address).collect()
             }
             Self::Dns => {
                 let name = if by_tag { format!("{TAG}.{service}") } else { service.to_owned() };
@@ -295,8 +328,22 @@ impl LookupClient {
                     client.catalog.resolve_with(request).await.map_err(|error| error.to_string())?;
                 resolved.targets.iter().map(|target| parse(&target.address)).collect()
             }
+            Self::Python => {
+                let question = format!("{service} {}", if by_tag { TAG } else { "" });
+                let answer = ask_python(&question).await.map_err(|error| error.to_string())?;
+                answer.lines().map(parse).collect()
+            }
         }
     }
+}
+
+async fn ask_python(question: &str) -> io::Result<String> {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    socket.connect((Ipv4Addr::LOCALHOST, PYTHON_PORT)).await?;
+    socket.send(question.as_bytes()).await?;
+    let mut answer = Vec::with_capacity(4096);
+    socket.recv_buf(&mut answer).await?;
+    String::from_utf8(answer).map_err(io::Error::other)
 }
 
 #[cfg(test)]
@@ -320,5 +367,6 @@ mod tests {
             [Mistake::Dead(list(&[4])), Mistake::Missing(list(&[1]))]
         );
         assert_eq!(judge(&[4], &[], &[]), [Mistake::DeadInsteadOfNone]);
+        assert_eq!(judge(&[], &[1], &[1]), [Mistake::Missing(list(&[1])), Mistake::Empty]);
     }
 }

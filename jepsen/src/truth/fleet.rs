@@ -1,4 +1,4 @@
-//! Machines of a trial: three servers and seven hosts with agents, of Spine or of Consul.
+//! Machines of a trial: three servers and up to seven hosts with agents, of Spine or of Consul.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,16 +27,17 @@ use crate::{
 pub(super) const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 /// Host of the callers. It has no instances, and never goes down.
 pub(super) const CALLING_HOST: &str = "h0";
-/// Hosts with instances. Each half is a zone.
-pub(super) const HOSTS: [&str; 6] = ["h1", "h2", "h3", "h4", "h5", "h6"];
+const HOSTS: [&str; 6] = ["h1", "h2", "h3", "h4", "h5", "h6"];
 
 /// Servers and agents. Dropping it kills them.
 pub(super) struct Fleet {
     /// For each machine, a runtime whose tasks use that machine's network.
     pub(super) runtimes: BTreeMap<&'static str, Runtime>,
     pub(super) site: Site,
-    /// Token with all rights. Consul runs without access control.
-    token: Option<String>,
+    /// Hosts with instances. Each half is a zone.
+    pub(super) hosts: &'static [&'static str],
+    /// `None` for Consul, which runs without access control.
+    cluster: Option<Cluster>,
 }
 
 impl Fleet {
@@ -47,12 +48,13 @@ impl Fleet {
             Registry::Consul => db::program("consul"),
         };
         let mut site = Site::build(directory, &binary?, trial.seed)?;
-        let token = match trial.target {
-            Registry::Previous | Registry::Spine => Some(start_spine(&mut site)?),
-            Registry::Consul => start_consul(&mut site).map(|()| None)?,
+        let hosts = &HOSTS[..trial.hosts()];
+        let cluster = match trial.target {
+            Registry::Previous | Registry::Spine => Some(start_spine(&mut site, hosts)?),
+            Registry::Consul => start_consul(&mut site, hosts).map(|()| None)?,
         };
-        let mut fleet = Self { runtimes: BTreeMap::new(), site, token };
-        for name in machines() {
+        let mut fleet = Self { runtimes: BTreeMap::new(), site, hosts, cluster };
+        for name in machines(hosts) {
             // A thread has the network of the thread that starts it.
             let build = || runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
             fleet.runtimes.insert(name, fleet.site.inside(name, build)??);
@@ -62,7 +64,7 @@ impl Fleet {
     }
 
     pub(super) fn is_spine(&self) -> bool {
-        self.token.is_some()
+        self.cluster.is_some()
     }
 
     /// Waits until a server or an agent answers that its own node is healthy.
@@ -72,6 +74,19 @@ impl Fleet {
             let mut all = checks.as_array().into_iter().flatten();
             let is_listed = all.any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing");
             is_listed.then_some(()).ok_or_else(|| format!("{name} isn't healthy: {checks}"))
+        })?)
+    }
+
+    /// Waits until all servers vote, so that the cluster can lose one.
+    pub(super) fn await_voters(&self) -> Result<(), Failure> {
+        if let Some(cluster) = &self.cluster {
+            return cluster.await_voters(&self.site);
+        }
+        Ok(wait::until_ok(PATIENCE, || {
+            let health = self.request(SERVERS[0], "GET", "/v1/operator/autopilot/health", &Value::Null)?;
+            (health["FailureTolerance"] == 1)
+                .then_some(())
+                .ok_or_else(|| format!("a server lacks its vote: {health}"))
         })?)
     }
 
@@ -94,14 +109,44 @@ impl Fleet {
         Ok(wait::until_ok(PATIENCE, || self.request(host, "PUT", path, body).map(drop))?)
     }
 
+    /// Deregisters an instance, unless the registry has removed it already.
+    pub(super) fn deregister(&self, host: &str, id: &str) -> Result<(), Failure> {
+        Ok(wait::until_ok(PATIENCE, || {
+            let removed =
+                self.request(host, "PUT", &format!("/v1/agent/service/deregister/{id}"), &Value::Null);
+            removed.map(drop).or_else(|error| if error.contains(": 404 ") { Ok(()) } else { Err(error) })
+        })?)
+    }
+
     fn request(&self, name: &str, method: &str, path: &str, body: &Value) -> Result<Value, String> {
-        let response = cluster::request(&self.site.place(name), self.token.as_deref(), method, path, body)?;
+        let token = self.cluster.as_ref().map(|cluster| cluster.token.as_str());
+        let response = cluster::request(&self.site.place(name), token, method, path, body)?;
         Ok(cluster::json_of(&response))
     }
 
-    /// Types a command of `spine` on a server.
+    /// Types a command on a server.
     pub(super) fn must(&mut self, line: &str) -> Result<(), Failure> {
         cluster::must(&mut self.site, SERVERS[0], line).map(drop)
+    }
+
+    pub(super) fn back_up(&mut self) -> Result<(), Failure> {
+        match &self.cluster {
+            Some(cluster) => cluster.back_up(&mut self.site),
+            None => self.must(&format!("consul snapshot save {SHARED}/snapshot")),
+        }
+    }
+
+    /// Loses all servers with their disks, and restores the last backup at the same addresses.
+    pub(super) fn restore(&mut self) -> Result<(), Failure> {
+        if let Some(cluster) = &mut self.cluster {
+            return cluster.restore(&mut self.site);
+        }
+        for name in SERVERS {
+            self.site.kill(name)?;
+            self.site.wipe(name)?;
+        }
+        SERVERS.into_iter().try_for_each(|name| self.site.start_again(name))?;
+        wait::until_ok(PATIENCE, || self.must(&format!("consul snapshot restore {SHARED}/snapshot")))
     }
 
     pub(super) fn leader(&self) -> Result<&'static str, Failure> {
@@ -129,7 +174,12 @@ impl Fleet {
 
     /// Drops all packets between two groups of machines.
     pub(super) fn cut(&self, these: &[&str], those: &[&str]) {
-        self.site.matrix().cut(self.directions(these, those));
+        self.cut_one_way(these, those);
+        self.cut_one_way(those, these);
+    }
+
+    pub(super) fn cut_one_way(&self, senders: &[&str], receivers: &[&str]) {
+        self.site.matrix().cut(self.directions(senders, receivers));
     }
 
     /// Delays each packet between two servers.
@@ -137,11 +187,13 @@ impl Fleet {
         self.site.matrix().set_links(self.directions(&SERVERS, &SERVERS), Link { delay, ..Link::default() });
     }
 
-    fn directions(&self, these: &[&str], those: &[&str]) -> BTreeSet<Direction> {
+    fn directions(&self, senders: &[&str], receivers: &[&str]) -> BTreeSet<Direction> {
         let host = |name: &&str| self.site.place(name).host;
-        let pairs =
-            these.iter().map(host).flat_map(|one| those.iter().map(host).map(move |other| (one, other)));
-        pairs.flat_map(|(one, other)| [(one, other), (other, one)]).collect()
+        senders
+            .iter()
+            .map(host)
+            .flat_map(|from| receivers.iter().map(host).map(move |to| (from, to)))
+            .collect()
     }
 
     /// Sends a signal to the servers or agents of these machines.
@@ -151,7 +203,11 @@ impl Fleet {
 
     /// Drops all packets from and to these machines.
     pub(super) fn isolate(&self, names: &[&str]) {
-        self.cut(names, &machines().collect::<Vec<_>>());
+        self.cut(names, &self.machines());
+    }
+
+    pub(super) fn machines(&self) -> Vec<&'static str> {
+        machines(self.hosts).collect()
     }
 
     /// Ends all machines, and keeps only the logs.
@@ -161,35 +217,31 @@ impl Fleet {
     }
 }
 
-fn machines() -> impl Iterator<Item = &'static str> {
-    SERVERS.into_iter().chain([CALLING_HOST]).chain(HOSTS)
+fn machines(hosts: &[&'static str]) -> impl Iterator<Item = &'static str> {
+    SERVERS.into_iter().chain([CALLING_HOST]).chain(hosts.iter().copied())
 }
 
-/// Sets Spine up as the manual does. Returns a token with all rights.
-fn start_spine(site: &mut Site) -> Result<String, Failure> {
+/// Sets Spine up as the manual does.
+fn start_spine(site: &mut Site, hosts: &[&'static str]) -> Result<Cluster, Failure> {
     let cluster = Cluster::found(site, "servers")?;
     fs::write(Path::new(SHARED).join("token"), &cluster.token)?;
-    for name in machines().skip(SERVERS.len()) {
+    for name in machines(hosts).skip(SERVERS.len()) {
         site.add(name)?;
         let invitation = cluster.must(site, &format!("spine invite host --name {name}"))?;
         cluster::must(site, name, &format!("spine agent --join {invitation} --setup-only"))?;
         site.start(name, "spine agent")?;
     }
-    Ok(cluster.token)
+    Ok(cluster)
 }
 
-fn start_consul(site: &mut Site) -> io::Result<()> {
-    machines().try_for_each(|name| site.add(name))?;
+fn start_consul(site: &mut Site, hosts: &[&'static str]) -> io::Result<()> {
+    machines(hosts).try_for_each(|name| site.add(name))?;
     let joins = SERVERS.map(|server| format!("-retry-join={}", site.address(server))).join(" ");
     // With the default multiplier Consul would elect five times slower, and be an easier control.
     let settings = "-hcl performance{raft_multiplier=1} -hcl disable_update_check=true -retry-interval=1s";
-    for name in machines() {
+    for name in machines(hosts) {
         let role = if SERVERS.contains(&name) { "-server -bootstrap-expect=3" } else { "" };
-        let address = site.address(name);
-        site.start(
-            name,
-            &format!("consul agent -node {name} -bind {address} -data-dir data {settings} {joins} {role}"),
-        )?;
+        site.start(name, &format!("consul agent -node {name} -data-dir data {settings} {joins} {role}"))?;
     }
     Ok(())
 }

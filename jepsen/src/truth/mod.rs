@@ -5,7 +5,7 @@
 //!  s1 s2 s3   servers, with default settings          callers at one server
 //!  h0         agent, and the Envoy of the caller web  callers at this agent
 //!  h1 h2 h3   agents and instances of one zone
-//!  h4 h5 h6   agents and instances of the other zone
+//!  h4 h5 h6   agents and instances of the other zone. The small shape may have fewer hosts
 //! ```
 //!
 //! A seed draws the [`week`]. A [`trial`] plays it on a new `fleet` with its `instances`, while the `callers` fill
@@ -21,7 +21,7 @@ pub mod week;
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
 use self::{
-    record::{Registry, Trial},
+    record::{Registry, Shape, Trial},
     week::Event,
 };
 use crate::{checker::truth::TruthReport, holders::record::name, trials};
@@ -31,7 +31,9 @@ use crate::{checker::truth::TruthReport, holders::record::name, trials};
 pub struct TruthPlan {
     /// Registries.
     pub registries: Vec<Registry>,
-    /// Seeds. Each is a trial for each registry.
+    /// Sizes of the fleet.
+    pub shapes: Vec<Shape>,
+    /// Seeds. Each is a trial for each registry and shape.
     pub seeds: BTreeSet<u64>,
     /// Events, in their order. Empty: the week of each seed.
     pub events: Vec<Event>,
@@ -47,11 +49,19 @@ pub struct TruthPlan {
 /// # Errors
 /// A trial could not be carried out. The others are kept.
 pub fn run(plan: &TruthPlan, done: impl Fn(Trial, &io::Result<()>) + Sync) -> io::Result<TruthReport> {
-    let of_seed = |&seed: &u64| plan.registries.iter().map(move |&target| Trial { target, seed });
-    let all: Vec<Trial> = plan.seeds.iter().flat_map(of_seed).collect();
-    let arguments = |Trial { target, seed }| {
-        let mut arguments =
-            vec!["truth-trial".to_owned(), format!("--target={}", name(&target)), format!("--seed={seed}")];
+    let mut all = Vec::new();
+    for &seed in &plan.seeds {
+        for &shape in &plan.shapes {
+            all.extend(plan.registries.iter().map(|&target| Trial { target, shape, seed }));
+        }
+    }
+    let arguments = |Trial { target, shape, seed }| {
+        let mut arguments = vec![
+            "truth-trial".to_owned(),
+            format!("--target={}", name(&target)),
+            format!("--shape={}", name(&shape)),
+            format!("--seed={seed}"),
+        ];
         arguments.extend(plan.events.iter().map(|event| format!("--event={}", name(event))));
         arguments
     };

@@ -19,20 +19,51 @@ pub enum Registry {
     Consul,
 }
 
+/// Size of a trial's fleet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+pub enum Shape {
+    /// Six hosts with 69 instances
+    Large,
+    /// Three to six hosts with twelve instances, which are too few for a hold
+    Small,
+}
+
 /// One week on one registry.
 #[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]
 pub struct Trial {
     /// Registry
     #[arg(long)]
     pub target: Registry,
+    /// Size of the fleet
+    #[arg(long)]
+    pub shape: Shape,
     /// Seed of the events, and of what they hit
     #[arg(long)]
     pub seed: u64,
 }
 
+impl Trial {
+    /// Returns the length of each outage. Five consecutive seeds have all lengths.
+    pub fn outage(self) -> Duration {
+        Duration::from_secs(self.by_seed([25, 12, 20, 5, 15]))
+    }
+
+    /// Returns the number of hosts with instances.
+    pub(super) fn hosts(self) -> usize {
+        match self.shape {
+            Shape::Large => 6,
+            Shape::Small => self.by_seed([6, 3, 4, 5]),
+        }
+    }
+
+    fn by_seed<T: Copy, const N: usize>(self, values: [T; N]) -> T {
+        values[usize::try_from(self.seed % N as u64).expect("it is below N")]
+    }
+}
+
 impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-seed-{}", name(&self.target), self.seed)
+        write!(f, "{}-{}-seed-{}", name(&self.target), name(&self.shape), self.seed)
     }
 }
 
@@ -76,6 +107,8 @@ pub enum Api {
     Dns,
     /// `Resolve` of the native API.
     Grpc,
+    /// Resolver of the Python client.
+    Python,
 }
 
 impl fmt::Display for View {
@@ -84,6 +117,7 @@ impl fmt::Display for View {
             Api::Http => "HTTP",
             Api::Dns => "DNS",
             Api::Grpc => "gRPC",
+            Api::Python => "Python",
         };
         write!(f, "{api} at {}", if self.is_at_agent { "an agent" } else { "a server" })
     }
@@ -98,6 +132,8 @@ pub struct WrongTime {
     pub dead_instead_of_none: Duration,
     /// It lacked a living instance.
     pub missing: Duration,
+    /// It lacked all living instances of a service. Lookups by tag don't count.
+    pub empty: Duration,
     /// The lookup failed.
     pub unanswered: Duration,
 }

@@ -1,5 +1,7 @@
 //! One trial: starts the fleet and its instances, and plays one event after the other.
 
+mod machines;
+
 use std::{
     fs::File,
     io,
@@ -19,9 +21,9 @@ use spine_testbed::{process::Process, wait};
 
 use super::{
     callers::{Callers, UPSTREAM_PORT},
-    fleet::{CALLING_HOST, Fleet, HOSTS, SERVERS},
-    instances::{Id, Instances, MESH_SERVICE},
-    record::{Trial, TrialRecord},
+    fleet::{CALLING_HOST, Fleet, SERVERS},
+    instances::{Address, Form, Id, Instances, MESH_SERVICE},
+    record::{Shape, Trial, TrialRecord},
     week::Event,
 };
 use crate::{
@@ -30,8 +32,12 @@ use crate::{
     trials,
 };
 
-/// Services outside the mesh, with their numbers of instances. The job has some only while it runs.
-const SERVICES: [(&str, usize); 5] = [("shop", 24), ("search", 30), ("cart", 9), ("db", 3), ("job", 0)];
+/// Services outside the mesh, with their numbers of instances in the large and in the small shape. The last two have some
+/// only during an event.
+const SERVICES: [(&str, usize, usize); 6] =
+    [("shop", 24, 3), ("search", 30, 3), ("cart", 9, 2), ("db", 3, 2), ("job", 0, 0), (EDGE, 0, 0)];
+/// Service of the events that need instances of their own.
+const EDGE: &str = "edge";
 /// Shortest time for which the effect of an event is watched. A lookup may be right at first, and wrong later.
 const WATCHED: Duration = Duration::from_secs(8);
 /// The same for hosts that are gone: their lease of 30 s, and the time after its end.
@@ -52,7 +58,8 @@ const GRACE: Duration = Duration::from_secs(2);
 /// # Errors
 /// The trial could not be carried out, or a server or an agent has crashed.
 pub fn run(trial: Trial, events: &[Event], directory: &Path) -> io::Result<()> {
-    let events = if events.is_empty() { Event::week(trial.seed) } else { events.to_vec() };
+    let mut events = if events.is_empty() { Event::week(trial.shape, trial.seed) } else { events.to_vec() };
+    events.retain(|event| event.applies_to(trial.target));
     let record = play(trial, &events, directory).map_err(io::Error::other)?;
     trials::write(directory, &record)
 }
@@ -69,17 +76,19 @@ fn play(trial: Trial, events: &[Event], directory: &Path) -> Result<TrialRecord,
             return Err(failure.into());
         }
     }
-    drop((week.instances, week.caller_sidecar));
+    drop((week.instances, week.caller_sidecar, week.python));
     week.fleet.end()?;
     Ok(record)
 }
 
 /// Trial in progress.
 struct Week {
+    trial: Trial,
     fleet: Fleet,
     instances: Instances,
     callers: Callers,
     caller_sidecar: Option<Process>,
+    python: Process,
     /// Number of the version that the mesh's service has.
     version: usize,
     rng: StdRng,
@@ -88,11 +97,13 @@ struct Week {
 impl Week {
     fn begin(trial: Trial, directory: &Path) -> Result<Self, Failure> {
         let (fleet, instances) = (Fleet::start(trial, directory)?, Instances::default());
-        let services: Vec<_> = SERVICES.iter().map(|(name, _)| *name).chain([MESH_SERVICE]).collect();
+        let services: Vec<_> = SERVICES.iter().map(|(name, ..)| *name).chain([MESH_SERVICE]).collect();
         let log = File::create(directory.join("wrong-answers.log"))?;
+        let python = Callers::start_python(&fleet, directory)?;
         let callers = Callers::start(&fleet, &instances.living, &services, log)?;
         let rng = StdRng::seed_from_u64(trial.seed);
-        let mut week = Self { fleet, instances, callers, caller_sidecar: None, version: 0, rng };
+        let mut week =
+            Self { trial, fleet, instances, callers, caller_sidecar: None, python, version: 0, rng };
         if week.fleet.is_spine() {
             week.fleet.must(&format!("spine intention write web {MESH_SERVICE} --allow"))?;
             week.fleet.must(&format!("spine split {MESH_SERVICE} v1=100 v2=0 --protocol http"))?;
@@ -101,8 +112,8 @@ impl Week {
             week.caller_sidecar = Some(week.fleet.start_sidecar(CALLING_HOST, "web", &upstream)?);
         }
         week.start_next_version()?;
-        for (service, count) in SERVICES {
-            week.start(service, count)?;
+        for (service, large, small) in SERVICES {
+            week.start(service, if trial.shape == Shape::Large { large } else { small })?;
         }
         if week.fleet.is_spine() {
             week.fleet.await_sidecars(MESH_SERVICE, week.instances.of_service(MESH_SERVICE).len())?;
@@ -111,7 +122,7 @@ impl Week {
         if !wait::until_true(PATIENCE, || week.callers.are_settled()) {
             return Err("lookups are wrong before the first event: see wrong-answers.log".to_owned().into());
         }
-        week.callers.take(Event::Deployment);
+        week.forget_counts();
         Ok(week)
     }
 
@@ -154,24 +165,25 @@ impl Week {
             }
             Event::Rollout | Event::Upgrade => return self.replace_version(event == Event::Rollout),
             Event::AgentRestart => {
-                for host in HOSTS.sample(&mut self.rng, 2) {
+                for host in self.fleet.hosts.sample(&mut self.rng, 2) {
                     self.fleet.site.start_again(host)?;
                 }
                 self.watch(WATCHED);
                 return Ok(());
             }
             Event::AgentPause => {
-                let hosts: Vec<_> = HOSTS.sample(&mut self.rng, 2).copied().collect();
-                self.fleet.signal(&hosts, Signal::STOP)?;
+                let hosts = &self.shuffled_hosts()[..2];
+                self.fleet.signal(hosts, Signal::STOP)?;
                 thread::sleep(WATCHED_PAST_CONTACT);
-                self.fleet.signal(&hosts, Signal::CONT)?;
+                self.fleet.signal(hosts, Signal::CONT)?;
             }
             Event::Shutdown | Event::ZoneLoss => {
-                let zone = if self.rng.random() { &HOSTS[..3] } else { &HOSTS[3..] };
+                let (one, other) = self.fleet.hosts.split_at(self.fleet.hosts.len() / 2);
+                let zone = if self.rng.random() { one } else { other };
                 self.lose_hosts(zone, event == Event::Shutdown)?;
             }
             Event::PowerLoss => {
-                let host = HOSTS[self.rng.random_range(..HOSTS.len())];
+                let host = self.shuffled_hosts()[0];
                 self.lose_hosts(&[host], false)?;
             }
             Event::ServerDies | Event::ServerHangs | Event::ServerCutOff | Event::ServerLosesHosts => {
@@ -185,13 +197,20 @@ impl Week {
             }
             Event::Throttle => self.crash_under_throttled_servers()?,
             Event::HostsCutOff => {
-                let mut hosts = HOSTS;
-                hosts.shuffle(&mut self.rng);
+                let mut hosts = self.shuffled_hosts();
                 hosts[0] = CALLING_HOST;
-                self.fleet.cut(&hosts, &SERVERS);
-                thread::sleep(WATCHED_PAST_LEASE + WATCHED);
-                self.fleet.site.matrix().heal();
+                self.cut_off(&hosts, WATCHED_PAST_LEASE + WATCHED);
             }
+            Event::Outage | Event::RepeatedOutage | Event::PartialOutage => self.interrupt(event),
+            Event::HostReceivesNothing | Event::HostSendsNothing => self.lose_one_direction(event),
+            Event::NewAddress | Event::RebootWithNewAddress => self.change_address(event)?,
+            Event::CrashBesideServer => self.crash_beside_server()?,
+            Event::RollingRestart => self.restart_beside_programs()?,
+            Event::ServerMachineDies => self.lose_server_machine()?,
+            Event::HeartbeatsStop => self.stop_heartbeats()?,
+            Event::Restore => self.restore()?,
+            Event::SlowClock => self.restart_under_slow_clock()?,
+            Event::Split => self.split()?,
         }
         self.watch(WATCHED_AT_START);
         Ok(())
@@ -203,16 +222,36 @@ impl Week {
         wait::until_true(PROLONGED, || self.callers.are_settled());
     }
 
-    /// Starts instances, on one host after the other.
-    fn start(&mut self, service: &'static str, count: usize) -> Result<Vec<Id>, Failure> {
-        let mut hosts = HOSTS;
-        hosts.shuffle(&mut self.rng);
-        let hosts = hosts.into_iter().cycle().take(count);
-        self.instances.start(&mut self.fleet, service, hosts, "v1")
+    /// Drops what the callers have counted, because it belongs to a preparation.
+    fn forget_counts(&self) {
+        self.callers.note("## counts begin here");
+        self.callers.take(Event::Deployment);
     }
 
+    fn shuffled_hosts(&mut self) -> Vec<&'static str> {
+        let mut hosts = self.fleet.hosts.to_vec();
+        hosts.shuffle(&mut self.rng);
+        hosts
+    }
+
+    /// Returns all hosts, those without an instance of the mesh first.
+    fn hosts_outside_mesh_first(&mut self) -> Vec<&'static str> {
+        let (mut hosts, taken) = (self.shuffled_hosts(), self.instances.hosts_of(MESH_SERVICE));
+        hosts.sort_by_key(|host| taken.contains(host));
+        hosts
+    }
+
+    /// Starts instances, on one host after the other.
+    fn start(&mut self, service: &'static str, count: usize) -> Result<Vec<Id>, Failure> {
+        let hosts: Vec<_> = self.shuffled_hosts().into_iter().cycle().take(count).collect();
+        let form = Form { address: Address::Own, is_checked: true };
+        self.instances.start(&mut self.fleet, service, &hosts, "v1", form)
+    }
+
+    /// Chooses up to `count` instances of a service, and never all.
     fn choose(&mut self, service: &str, count: usize) -> Vec<Id> {
-        self.instances.of_service(service).sample(&mut self.rng, count).copied().collect()
+        let all = self.instances.of_service(service);
+        all.sample(&mut self.rng, count.min(all.len() - 1)).copied().collect()
     }
 
     /// Ends instances for good, and watches the effect.
@@ -233,14 +272,13 @@ impl Week {
         self.instances.set(ids, InstanceState::Up);
     }
 
-    /// Starts the next version of the mesh's service, on three hosts that have none of its instances.
+    /// Starts the next version of the mesh's service, if possible on hosts that have none of its instances.
     fn start_next_version(&mut self) -> Result<(), Failure> {
         self.version += 1;
-        let old = self.instances.of_service(MESH_SERVICE);
-        let taken: Vec<_> = old.into_iter().map(|id| self.instances.host_of(id)).collect();
-        let free: Vec<_> = HOSTS.into_iter().filter(|host| !taken.contains(host)).collect();
-        let hosts = free.sample(&mut self.rng, 3).copied();
-        self.instances.start(&mut self.fleet, MESH_SERVICE, hosts, &format!("v{}", self.version)).map(drop)
+        let count = if self.trial.shape == Shape::Large { 3 } else { 2 };
+        let (hosts, version) = (self.hosts_outside_mesh_first(), format!("v{}", self.version));
+        let form = Form { address: Address::OfMachine, is_checked: true };
+        self.instances.start(&mut self.fleet, MESH_SERVICE, &hosts[..count], &version, form).map(drop)
     }
 
     fn replace_version(&mut self, rolls_out: bool) -> Result<(), Failure> {
@@ -258,18 +296,27 @@ impl Week {
 
     /// Takes hosts down for longer than their leases, and boots them again.
     fn lose_hosts(&mut self, hosts: &[&'static str], is_orderly: bool) -> Result<(), Failure> {
-        let ids = self.instances.on_hosts(hosts);
+        self.take_down(hosts, is_orderly)?;
+        self.watch(WATCHED_PAST_LEASE);
+        self.boot(hosts)
+    }
+
+    fn take_down(&mut self, hosts: &[&'static str], is_orderly: bool) -> io::Result<()> {
         if !is_orderly {
             self.fleet.isolate(hosts);
         }
-        self.instances.halt(&ids);
+        self.instances.halt(&self.instances.on_hosts(hosts));
         if is_orderly {
             self.fleet.site.shut_down(hosts)?;
             self.fleet.isolate(hosts);
         } else {
             hosts.iter().try_for_each(|host| self.fleet.site.kill(host))?;
         }
-        self.watch(WATCHED_PAST_LEASE);
+        Ok(())
+    }
+
+    fn boot(&mut self, hosts: &[&'static str]) -> Result<(), Failure> {
+        let ids = self.instances.on_hosts(hosts);
         self.fleet.site.matrix().heal();
         hosts.iter().try_for_each(|host| self.fleet.site.start_again(host))?;
         // A machine starts its agent before its programs.
@@ -297,13 +344,12 @@ impl Week {
 
     fn lose_leader(&mut self, event: Event) -> Result<(), Failure> {
         let leader = self.fleet.leader()?;
-        self.callers
-            .use_server(SERVERS.into_iter().find(|server| *server != leader).expect("there are three"));
+        self.callers.avoid_server(leader);
         match event {
             Event::ServerDies => self.fleet.site.kill(leader)?,
             Event::ServerHangs => self.fleet.site.process(leader).signal(Signal::STOP)?,
             Event::ServerLosesHosts => {
-                self.fleet.cut(&[leader], &HOSTS);
+                self.fleet.cut(&[leader], self.fleet.hosts);
                 thread::sleep(WATCHED_PAST_CONTACT);
             }
             _ => self.fleet.isolate(&[leader]),

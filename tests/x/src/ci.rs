@@ -120,6 +120,10 @@ fn harness(workspace: &Workspace, selection: &Selection) -> Plan {
         ]),
         run(jepsen::on_holders(workspace), &["client/src", "client/python/src", "node/cli/src/lock"]),
         run(jepsen::on_truth(workspace), &["node/core/src", "node/agent/src", "node/registry/src"]),
+        run(
+            jepsen::on_small_truth(workspace),
+            &["node/core/src", "node/agent/src", "node/replica/src/probe"],
+        ),
         run(jepsen::on_tasks(workspace), &["node/server/src/identity", "node/server/src/setup"]),
     ])
 }

@@ -46,6 +46,7 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
         on_holders(workspace),
         on_tasks(workspace),
         on_truth(workspace),
+        on_small_truth(workspace),
     ];
     stages.extend((1..=5).map(|seed| on_hosts(workspace, seed)));
     stages
@@ -83,7 +84,17 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
 /// Some events of an ordinary week, without a peer.
 pub(crate) fn on_truth(workspace: &Workspace) -> Stage {
     let events = "--event=deployment_without_deregistration,hang,rollout,upgrade,power_loss";
-    with_envoy(workspace, "jepsen, truth", &["truth", "--target=spine", "--seed=1", events])
+    with_envoy(workspace, "jepsen, truth", &["truth", "--target=spine", "--shape=large", "--seed=1", events])
+}
+
+/// Two outages of 12 s in a fleet that is too small for a hold, and a crash on a server's machine.
+pub(crate) fn on_small_truth(workspace: &Workspace) -> Stage {
+    let events = "--event=outage,repeated_outage,crash_beside_server";
+    with_envoy(
+        workspace,
+        "jepsen, truth, small",
+        &["truth", "--target=spine", "--shape=small", "--seed=1", events],
+    )
 }
 
 /// Two of the manual's tasks on a secure cluster, as an operator types them.
