@@ -8,9 +8,9 @@ use spine_core::{
 use spine_model::config_entry::{Editable, Splitter};
 
 use super::{Finding, is_operator};
-use crate::{Registry, View, login, shell};
+use crate::{View, login, shell};
 
-/// Findings of one subject, and names in one finding, beyond which the others are left out or counted.
+/// Findings of one subject beyond which the others are left out.
 const NAMED_MAX: usize = 10;
 
 /// Findings on a dry run, rollouts and binding rules, as far as the sender may read them.
