@@ -47,8 +47,8 @@ use crate::limits::{AGENT_DNS_QUESTIONS_MAX, AGENT_DNS_RECURSIONS_MAX};
 
 /// Time that a client may let pass between two questions on a TCP connection.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
-/// Time after which a kept response replaces that of an overloaded server. Resolvers give up after 5 s.
-const OVERLOAD_WAIT_MAX: Duration = Duration::from_millis(3_500);
+/// Time after which a kept response replaces that of a slow or silent server. Resolvers give up after 5 s.
+const SERVER_WAIT_MAX: Duration = Duration::from_millis(3_500);
 
 /// Question without what differs each time: see [`message::recognizable`]. Responses over UDP may be cut, so they
 /// are kept apart.
@@ -216,14 +216,13 @@ impl DnsRelay {
             return kept;
         }
         let mut asking = Box::pin(self.clone().ask_and_keep(key.clone(), question.to_vec()));
-        let response = match timeout(OVERLOAD_WAIT_MAX, &mut asking).await {
+        let response = match timeout(SERVER_WAIT_MAX, &mut asking).await {
             Ok(response) => response,
             Err(_)
-                if host.servers.may_be_overloaded()
-                    && let Some(kept) = kept()
+                if let Some(kept) = kept()
                     && let Some(permit) = self.admit() =>
             {
-                // The late response must replace the kept one, or that would be repeated throughout the overload.
+                // The late response must replace the kept one, or that would be repeated throughout an overload.
                 tokio::spawn(asking.map(|_| drop(permit)));
                 return kept;
             }

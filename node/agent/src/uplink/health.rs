@@ -105,8 +105,13 @@ impl Uplink {
 
     pub(super) fn record_ping_answer(&mut self, now: Instant, at: usize, is_ready: bool) {
         let took = self.servers[at].ping.end(now);
+        if self.servers[at].silence.is_some() && !self.load.is_large_fleet {
+            // This ping may have waited for the network's return. The next one measures the server.
+            self.servers[at].ping.is_wanted |= self.load.needs_measurement();
+        } else {
+            self.load.record_round_trip(now, took);
+        }
         self.end_silence(now, at);
-        self.load.record_lateness(now, took);
         if is_ready {
             if !self.servers[at].stream.is_open() {
                 self.servers[at].stream = Stream::Wanted;
@@ -198,8 +203,8 @@ impl Uplink {
             beats.is_overdue = false;
         }
         server.connection.end_backoff(now);
-        // A server that answers after a timeout was only slow.
-        if let Some(silence) = server.silence.take() {
+        // A server that answers after a timeout may have been slow. Only a large fleet could make that worse.
+        if let Some(silence) = server.silence.take().filter(|_| self.load.is_large_fleet) {
             self.load.record_delay(now, silence.waited);
         }
     }
@@ -271,7 +276,7 @@ impl Uplink {
 
     /// One silent server may be dead. If all are silent, no haste finds a better one.
     fn record_outage(&mut self, now: Instant, waited: Duration) {
-        self.load.record_delay(now, waited);
+        self.load.record_outage(now, waited);
         // Servers whose machines accept connections may be too busy to give a new sign of load. An open connection was
         // accepted long ago, perhaps before a cut.
         let accepts =

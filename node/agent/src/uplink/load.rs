@@ -4,6 +4,9 @@
 //! thousands do that at once, and the others become as slow. So all timeouts for beats, pings and connections
 //! are multiplied by one factor. It allows twice the longest recent delay, and halves each minute.
 //!
+//! A small fleet can't tell slow servers from an outage while all are silent. Its timeouts grow meanwhile, but only until
+//! a ping has measured the real delay. So the next outage is noticed as soon as the first.
+//!
 //! A large fleet doesn't wait for delays. It takes the greatest factor after a *sign of load*: a late answer, a 429, an
 //! election, the end of a server's process, or a second silent server whose machine accepts connections. Silence alone
 //! is none.
@@ -41,9 +44,24 @@ pub(super) struct LoadEstimate {
     sign_seen_at: Option<Instant>,
     busy_seen_at: Option<Instant>,
     factor_max: f64,
-    /// Factor for the timeouts at `factor_at`.
-    factor: f64,
-    factor_at: Instant,
+    /// Factor for the delays of the servers.
+    slowness: Factor,
+    /// Factor for the time that a small fleet has waited in vain for all of them.
+    outage: Option<Factor>,
+}
+
+/// Factor for the timeouts. It halves each [`HALF_LIFE`], down to 1.
+#[derive(Clone, Copy, Debug)]
+struct Factor {
+    value: f64,
+    since: Instant,
+}
+
+impl Factor {
+    fn at(self, now: Instant) -> f64 {
+        let halvings = (now - self.since).div_duration_f64(HALF_LIFE);
+        (self.value / halvings.exp2()).max(1.0)
+    }
 }
 
 impl LoadEstimate {
@@ -55,8 +73,8 @@ impl LoadEstimate {
             sign_seen_at: None,
             busy_seen_at: None,
             factor_max: affordable.min(FACTOR_MAX),
-            factor: 1.0,
-            factor_at: now,
+            slowness: Factor { value: 1.0, since: now },
+            outage: None,
         }
     }
 
@@ -82,9 +100,27 @@ impl LoadEstimate {
 
     /// Records that a server has made the agent wait for so long.
     pub(super) fn record_delay(&mut self, now: Instant, delay: Duration) {
-        let needed = 2.0 * delay.div_duration_f64(BEAT_DELAY_MAX);
-        self.factor = needed.min(self.factor_max).max(self.factor(now));
-        self.factor_at = now;
+        self.slowness = Factor { value: self.needed_for(delay).max(self.slowness.at(now)), since: now };
+    }
+
+    /// Records that all servers are silent, the last one for so long.
+    pub(super) fn record_outage(&mut self, now: Instant, waited: Duration) {
+        if self.is_large_fleet {
+            self.record_delay(now, waited);
+        } else {
+            self.outage = Some(Factor { value: self.needed_for(waited).max(self.factor(now)), since: now });
+        }
+    }
+
+    /// True from an outage until the next [measurement](Self::record_round_trip).
+    pub(super) fn needs_measurement(&self) -> bool {
+        self.outage.is_some()
+    }
+
+    /// Records the time that a ping has taken.
+    pub(super) fn record_round_trip(&mut self, now: Instant, took: Duration) {
+        self.outage = None;
+        self.record_lateness(now, took);
     }
 
     /// Records the delay of a beat or an answer that has arrived.
@@ -109,8 +145,11 @@ impl LoadEstimate {
     }
 
     fn factor(&self, now: Instant) -> f64 {
-        let halvings = (now - self.factor_at).div_duration_f64(HALF_LIFE);
-        (self.factor / halvings.exp2()).max(1.0)
+        self.slowness.at(now).max(self.outage.map_or(1.0, |outage| outage.at(now)))
+    }
+
+    fn needed_for(&self, delay: Duration) -> f64 {
+        (2.0 * delay.div_duration_f64(BEAT_DELAY_MAX)).min(self.factor_max)
     }
 }
 

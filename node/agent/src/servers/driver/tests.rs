@@ -312,14 +312,29 @@ async fn a_server_that_slows_down_gradually_is_never_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_server_starts_the_backoff_only_if_it_answers_again() {
+async fn a_silent_server_starts_the_backoff_only_if_it_answers_again_in_a_large_fleet() {
+    for is_large in [false, true] {
+        let pool = if is_large { Pool::of_large_fleet().await } else { Pool::watched().await };
+        pool.mocks[0].lock().delay = HUNG;
+        sleep(MINUTE / 4).await;
+        assert!(!pool.has_longer_timeouts());
+        pool.mocks[0].lock().delay = Duration::ZERO;
+        pool.first_becomes(Health::Ready, FAILED_INTERVAL).await;
+        assert_eq!(pool.has_longer_timeouts(), is_large);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_outage_is_noticed_as_soon_as_the_first() {
     let pool = Pool::watched().await;
-    pool.mocks[0].lock().delay = HUNG;
-    sleep(MINUTE / 4).await;
-    assert!(!pool.has_longer_timeouts());
-    pool.mocks[0].lock().delay = Duration::ZERO;
-    pool.first_becomes(Health::Ready, FAILED_INTERVAL).await;
-    assert!(pool.has_longer_timeouts());
+    for seconds in [12, 4, 25, 12] {
+        pool.cut(true);
+        let lost = wait::until_true("all are silent", 3 * PING_TIME, async || pool.servers.are_lost());
+        tokio::join!(lost, sleep(Duration::from_secs(seconds)));
+        pool.cut(false);
+        sleep(MINUTE / 4).await;
+        assert!(pool.servers.may_have_leader() && !pool.has_longer_timeouts(), "after {seconds} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]
