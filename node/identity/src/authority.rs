@@ -30,7 +30,11 @@ use crate::{
 };
 
 /// A certificate is valid from this long before its creation, because the clocks of machines differ.
-const CLOCK_SKEW: Duration = Duration::from_mins(5);
+const CLOCK_SKEW: Duration = Duration::from_hours(25);
+/// The same for a short-lived one. A host of release 0.7.0 presumes this for all, and would renew it without end otherwise.
+const SHORT_CLOCK_SKEW: Duration = Duration::from_mins(5);
+/// Longest life of a short-lived certificate.
+const SHORT_LIFETIME_MAX: Duration = Duration::from_hours(48);
 /// CAs in a chain. rustls follows at most six.
 const CHAIN_CAS_MAX: usize = 5;
 /// Attributes of a subject (RFC 4519): `ou`, `name` and `description`.
@@ -299,6 +303,17 @@ impl ClusterAuthority {
         x509::is_signed_by(&signed, &root).then(|| host_of(&certificate))?
     }
 
+    /// True if a stored certificate is undamaged, and differs from a new one of this CA only in its dates.
+    pub fn is_equivalent(&self, stored: &str, new: &str) -> bool {
+        let chain =
+            |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
+        let (Some(stored), Some(new)) = (chain(stored), chain(new)) else { return false };
+        let ([stored, stored_cas @ ..], [new, new_cas @ ..]) = (&stored[..], &new[..]) else { return false };
+        stored_cas == new_cas
+            && x509::has_same_content(stored, new)
+            && public_key_of(&self.root).is_some_and(|key| x509::is_signed_by(stored, &key))
+    }
+
     fn trusted(&self, is_rotating: bool) -> impl Iterator<Item = &str> {
         [self.root.as_str()].into_iter().chain(self.previous_root.as_deref().filter(|_| is_rotating))
     }
@@ -310,7 +325,7 @@ impl ClusterAuthority {
         now: OffsetDateTime,
         lifetime: Duration,
     ) -> Result<String, Error> {
-        params.not_before = now - CLOCK_SKEW;
+        params.not_before = now - clock_skew(lifetime);
         params.not_after = now + lifetime;
         params.serial_number = Some(serial_number());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -335,8 +350,13 @@ impl fmt::Debug for ClusterAuthority {
 /// Time at which half of a certificate's life is over. `None` if the PEM text has no certificate.
 pub fn renewal_time(certificate: &str) -> Option<OffsetDateTime> {
     let validity = x509::validity(&CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?)?;
-    let made = validity.start + CLOCK_SKEW;
+    let length = Duration::try_from(validity.end - validity.start).ok()?;
+    let made = validity.start + clock_skew(length.saturating_sub(CLOCK_SKEW));
     Some(made + (validity.end - made) / 2)
+}
+
+fn clock_skew(lifetime: Duration) -> Duration {
+    if lifetime > SHORT_LIFETIME_MAX { CLOCK_SKEW } else { SHORT_CLOCK_SKEW }
 }
 
 /// Content of a CA's certificate. It follows from the key, so that all servers name the same issuer.
@@ -465,5 +485,45 @@ mod tests {
         assert_eq!(second.read_host(certificate, true).as_ref(), Some(&host));
         assert_eq!(second.read_host(certificate, false), None);
         assert_eq!(first.read_host(&chain(&server(&first))[0], false), None);
+    }
+
+    #[test]
+    fn a_clock_that_is_a_day_behind_accepts_a_new_certificate() {
+        let authority = ClusterAuthority::first([1; 32]).unwrap();
+        let (key, tomorrow) = (host().public_key, now() + 24 * HOUR);
+        let certificate = authority.certify_server("n1", &key, Vec::new(), tomorrow, 720 * HOUR).unwrap();
+        assert!(is_server(&Trust::Pinned(authority.fingerprint()), &certificate));
+    }
+
+    #[test]
+    fn a_certificate_of_any_lifetime_is_renewed_after_half_of_it() {
+        let authority = ClusterAuthority::first([1; 32]).unwrap();
+        for lifetime in [1, 24, 48, 49, 74, 720].map(|hours| hours * HOUR) {
+            let certificate = authority.certify_host(&host(), now(), lifetime).unwrap();
+            assert_eq!(renewal_time(&certificate), Some(now() + lifetime / 2), "{lifetime:?}");
+        }
+    }
+
+    #[test]
+    fn a_stored_certificate_is_equivalent_if_only_its_dates_differ() {
+        let (first, key) = (ClusterAuthority::first([1; 32]).unwrap(), host().public_key);
+        let certify = |by: &ClusterAuthority, name, key: &[u8], address: &str, lifetime| {
+            by.certify_server(name, key, vec![address.into()], now(), lifetime).unwrap()
+        };
+        let new = first.certify_server("n1", &key, vec!["10.0.0.1".into()], now() + HOUR, HOUR).unwrap();
+        let stored = certify(&first, "n1", &key, "10.0.0.1", HOUR);
+        assert!(first.is_equivalent(&stored, &new));
+        for other in [
+            certify(&first.next().unwrap(), "n1", &key, "10.0.0.1", HOUR),
+            certify(&first, "n2", &key, "10.0.0.1", HOUR),
+            certify(&first, "n1", &host().public_key, "10.0.0.1", HOUR),
+            certify(&first, "n1", &key, "10.0.0.2", HOUR),
+            certify(&first, "n1", &key, "10.0.0.1", 2 * HOUR),
+            stored.replace(&first.root, ""),
+            stored[..stored.len() / 4].to_owned(),
+            String::new(),
+        ] {
+            assert!(!first.is_equivalent(&other, &new), "{other}");
+        }
     }
 }

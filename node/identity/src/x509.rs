@@ -37,6 +37,17 @@ pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, key: &[u8]) -> bool
     parse(certificate).is_some_and(|it| verifies(key, it.tbs_certificate.as_ref(), &it.signature_value.data))
 }
 
+/// Returns true if two certificates have the same subject, key, extensions and length of validity.
+pub(crate) fn has_same_content(one: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
+    let length = |certificate| validity(certificate).map(|validity| validity.end - validity.start);
+    length(one) == length(other)
+        && parse(one).zip(parse(other)).is_some_and(|(one, other)| {
+            one.subject.as_raw() == other.subject.as_raw()
+                && one.subject_pki.raw == other.subject_pki.raw
+                && one.extensions().iter().map(|it| it.value).eq(other.extensions().iter().map(|it| it.value))
+        })
+}
+
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};

@@ -292,6 +292,10 @@ fn a_damaged_file_of_the_identity_is_repaired_or_named() {
     user.succeeds("kv put a 1");
     assert_eq!(read("ca.pem"), roots);
     stop(server);
+
+    let certificate = read("certificate.pem");
+    stop(user.start(host, "init --data-dir data"));
+    assert_eq!(read("certificate.pem"), certificate, "a restart keeps a good certificate");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use spine_core::{
     access::SecretHash,
     identity::{ClusterCa, IdentityChange, IdentityRole, Invitation, Newcomer},
 };
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{ClusterAuthority, Error, WrappingKey, renewal_time, update_private, write_private};
 use spine_proto::v1;
 use spine_registry::{
@@ -79,7 +80,7 @@ pub(super) enum Obstacle {
 }
 
 impl Keeper {
-    /// Reads the identity, and writes a new certificate for the ports to read.
+    /// Reads the identity, and writes a new certificate for the ports to read, unless the stored one is good.
     pub(crate) fn open(identity: ServerIdentity, config: &Config, world: &World) -> Result<Self, Error> {
         let public_key = identity.directory.key()?.public().to_vec();
         let claim = v1::IdentityClaim {
@@ -108,6 +109,7 @@ impl Keeper {
             identity,
             public_key,
         };
+        keeper.keep_stored_certificate()?;
         keeper.renew_if_due()?;
         Ok(keeper)
     }
@@ -190,12 +192,26 @@ impl Keeper {
         self.renew(&mut current).map(|()| true)
     }
 
+    /// A machine whose clock is behind has accepted the stored certificate, and might refuse a new one.
+    fn keep_stored_certificate(&self) -> Result<(), Error> {
+        let mut current = self.current.lock();
+        let file = self.identity.directory.certificate_file();
+        let stored = spine_file::read_text(file, SMALL_FILE_BYTES_MAX).unwrap_or_default();
+        let new = self.certify(&current.authority, date_time(self.world.clock.wall()))?;
+        if let Some(due) = renewal_time(&stored).filter(|_| current.authority.is_equivalent(&stored, &new)) {
+            current.renew_at = due;
+        }
+        Ok(())
+    }
+
+    fn certify(&self, authority: &ClusterAuthority, now: OffsetDateTime) -> Result<String, Error> {
+        let lifetime = self.identity.settings.certificate_lifetime();
+        authority.certify_server(&self.record.name, &self.public_key, self.hosts.clone(), now, lifetime)
+    }
+
     fn renew(&self, current: &mut Current) -> Result<(), Error> {
         let now = date_time(self.world.clock.wall());
-        let lifetime = self.identity.settings.certificate_lifetime();
-        let Self { record, public_key, hosts, .. } = self;
-        let certificate =
-            current.authority.certify_server(&record.name, public_key, hosts.clone(), now, lifetime)?;
+        let certificate = self.certify(&current.authority, now)?;
         write_private(&self.identity.directory.certificate_file(), certificate.as_bytes())?;
         current.renew_at = renewal_time(&certificate).unwrap_or(now);
         Ok(())
