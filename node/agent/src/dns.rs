@@ -286,7 +286,7 @@ fn corrected(host: &Host, question: &[u8], kept: KeptResponse) -> Vec<u8> {
 }
 
 fn kept_response(host: &Host, response: &[u8]) -> KeptResponse {
-    KeptResponse::new(response, &host.node.address, &host.store.get().offers, &host.known_catalog())
+    KeptResponse::new(response, &host.node(), &host.store.get().offers, &host.known_catalog())
 }
 
 async fn send(socket: &DatagramSocket, response: &[u8], client: DatagramSender) {

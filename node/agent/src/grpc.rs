@@ -72,7 +72,7 @@ pub(super) const DEFAULT_ADDRESS: SocketAddr =
 /// Takes the default port once it is known that no server on this machine wants it, and serves it.
 pub(super) async fn serve_default(calls: Arc<HostCalls>) {
     let host = calls.host.clone();
-    let (servers, own_address) = (host.servers.clone(), host.node.address.clone());
+    let (servers, own_address) = (host.servers.clone(), host.node().address.clone());
     let at = HostPort::new(DEFAULT_ADDRESS.ip().to_string(), DEFAULT_ADDRESS.port());
     let mut members = servers.members.subscribe();
     let Ok(members) = members.wait_for(|members| !members.is_empty()).await.map(|members| members.clone())
@@ -84,8 +84,7 @@ pub(super) async fn serve_default(calls: Arc<HostCalls>) {
     for server in advertised.filter(|server| server.port == at.port) {
         let found = servers.dialer.net.resolve(&server.host, server.port).await.unwrap_or_default();
         // The route to an address of this machine begins at that address.
-        let is_own =
-            |ip: IpAddr| super::lease::own_address(&[(ip, server.port).into()]) == Some(ip.to_string());
+        let is_own = |ip: IpAddr| spine_server::own_address::towards(ip) == Some(ip);
         let is_near = servers.addresses().iter().any(|server| server.at.is_loopback());
         on_this_machine |= *server.host == *own_address
             || found.iter().any(|at| if at.ip().is_loopback() { is_near } else { is_own(at.ip()) });

@@ -15,6 +15,7 @@ use spine_server::{
 use tokio::sync::{Notify, RwLock, watch};
 
 use super::{
+    address::Addresses,
     catalog::Catalog,
     lease::Presence,
     memory::Memory,
@@ -40,7 +41,8 @@ pub(super) const REFUSED_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Host {
     pub(super) name: NodeName,
     /// Id, addresses and metadata of its node.
-    pub(super) node: NodeDefinition,
+    pub(super) node: Mutex<Arc<NodeDefinition>>,
+    pub(super) addresses: Addresses,
     /// Addresses on which the agent serves DNS and gRPC.
     pub(super) listeners: Mutex<Listeners>,
     /// Admits the connections of the host's programs, on all ports.
@@ -53,7 +55,7 @@ pub(super) struct Host {
     /// Its wall time ends the rights of credentials that expire.
     pub(super) clock: Arc<dyn Clock>,
     pub(super) presence: watch::Sender<Presence>,
-    /// Asks for a new registration of the node, because the catalog has none or another host's.
+    /// Asks for a new registration of the node, because the catalog has none, another host's, or outdated addresses.
     pub(super) node_is_lost: Notify,
     /// Held while the node is registered or removed.
     pub(super) leaving: tokio::sync::Mutex<()>,
@@ -78,6 +80,11 @@ pub(super) struct Host {
 }
 
 impl Host {
+    /// Its node as it is now. The address may change.
+    pub(super) fn node(&self) -> Arc<NodeDefinition> {
+        self.node.lock().clone()
+    }
+
     /// Newest known rows of the host. None before the first answer of a server.
     pub(super) fn known_catalog(&self) -> Arc<Catalog> {
         self.catalog.borrow().clone().unwrap_or_default()

@@ -1,14 +1,8 @@
 //! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
-use http::StatusCode;
+use http::{Method, StatusCode};
 use spine_consul::host::{HostRegistration, LeaseRenewal, TimingResponse, path};
 use spine_core::Ttl;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
@@ -17,6 +11,7 @@ use spine_replica::world::rng::Rng;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{
+    address::{family_addresses, is_unusable},
     boot::Boot,
     disk,
     host::{Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
@@ -77,7 +72,8 @@ impl Presence {
 
 /// Registers the host and renews its lease, until it is dropped or the host leaves.
 pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
-    let mut lease = Lease { host: &host, duration, boot, is_described: false, failed_syncs: 0 };
+    let mut lease =
+        Lease { host: &host, duration, boot, is_described: false, address: None, failed_syncs: 0 };
     let mut tokens = host.tokens.subscribe();
     let mut waiting = Waiting::default();
     let servers = &host.servers;
@@ -157,6 +153,8 @@ struct Lease<'a> {
     boot: Boot,
     /// True if the catalog has the node as this run of the agent describes it.
     is_described: bool,
+    /// Address with which this run has last registered the node.
+    address: Option<Arc<str>>,
     /// Failures of [`Self::send_pending_changes`] since the last renewal.
     failed_syncs: u32,
 }
@@ -195,34 +193,52 @@ impl Lease<'_> {
         }
     }
 
-    async fn renew(&mut self) -> Renewal {
-        if !self.is_described {
-            let node = &self.host.node;
-            let registration = HostRegistration {
-                id: node.id.clone(),
-                address: node.address.clone(),
-                wan_address: node.tagged_addresses.get("wan").cloned().unwrap_or_default(),
-                node_meta: node.meta.clone(),
-                lease: GoDuration::from(Ttl::from(self.duration)),
-                rebooted: self.boot.is_news(),
-                reports_misses: true,
-                problems: self.host.problems(),
-            };
-            let answer = self.call(ServerRequest::put_json(path::REGISTER, &registration)).await;
-            // A server that is busy or full refuses a registration, but no renewal.
-            if !answer.as_ref().is_ok_and(|answer| matches!(answer.verdict(), Verdict::Full | Verdict::Busy))
-            {
-                let outcome = match (renewal_outcome(&answer), answer) {
-                    (Renewal::Missing, Ok(answer)) => Renewal::Refused(answer.status, answer.text()),
-                    (outcome, _) => outcome,
-                };
-                self.is_described = outcome == Renewal::Done;
-                return outcome;
+    async fn register(&mut self) -> Renewal {
+        if self.host.needs_new_address() {
+            // While no server answers, the route to them may lead through another network.
+            if let Err(error) = self.call(ServerRequest::own(Method::GET, path::SERVERS, "")).await {
+                return Renewal::Failed(error.to_string());
             }
+            self.host.choose_new_address().await;
+        }
+        let (node, lost_addresses) = (self.host.node(), self.host.addresses.lost());
+        let previous_address = self.address.clone().filter(|previous| *previous != node.address);
+        let registration = HostRegistration {
+            id: node.id.clone(),
+            address: node.address.clone(),
+            wan_address: node.tagged_addresses.get("wan").cloned().unwrap_or_default(),
+            family_addresses: family_addresses(&node).filter(|it| !lost_addresses.contains(it)).collect(),
+            previous_address: previous_address.clone().unwrap_or_default(),
+            lost_addresses,
+            node_meta: node.meta.clone(),
+            lease: GoDuration::from(Ttl::from(self.duration)),
+            rebooted: self.boot.is_news(),
+            reports_misses: true,
+            problems: self.host.problems(),
+        };
+        let answer = self.call(ServerRequest::put_json(path::REGISTER, &registration)).await;
+        // A server that is busy or full refuses a registration, but no renewal. That would keep a dead address listed.
+        if previous_address.is_none()
+            && answer.as_ref().is_ok_and(|answer| matches!(answer.verdict(), Verdict::Full | Verdict::Busy))
+        {
             return match self.renew_only().await {
                 Renewal::Missing => renewal_outcome(&answer),
                 outcome => outcome,
             };
+        }
+        let outcome = match (renewal_outcome(&answer), answer) {
+            (Renewal::Missing, Ok(answer)) => Renewal::Refused(answer.status, answer.text()),
+            (outcome, _) => outcome,
+        };
+        if outcome == Renewal::Done {
+            (self.is_described, self.address) = (true, Some(registration.address));
+        }
+        outcome
+    }
+
+    async fn renew(&mut self) -> Renewal {
+        if !self.is_described {
+            return self.register().await;
         }
         let outcome = self.renew_only().await;
         self.is_described = outcome != Renewal::Missing;
@@ -300,12 +316,13 @@ impl Host {
 
     /// Problems for `spine doctor`. Everybody who may read the node sees them, so they name no service.
     fn problems(&self) -> Vec<String> {
-        let definitions = self.definitions.borrow().clone();
+        let (definitions, node) = (self.definitions.borrow().clone(), self.node());
         let refused = self.pauses.lock().refusals().count();
         let problems = [
             (refused > 0, format!("the cluster refuses {refused} of its registrations or removals")),
             (self.store.is_failing(), "it can't write its store".to_owned()),
-            (is_unusable(&self.node.address), "no client can use its --advertise-addr".to_owned()),
+            (is_unusable(&node.address), "no client can use its --advertise-addr".to_owned()),
+            (self.addresses.is_lost(&node.address), "its machine has lost its --advertise-addr".to_owned()),
             (definitions.has_errors(), "a definition file is wrong".to_owned()),
         ];
         problems.into_iter().filter(|(is_there, _)| *is_there).map(|(_, text)| text).collect()
@@ -346,28 +363,6 @@ fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
     }
 }
 
-/// True if no client can use this address of a node: it has a port, or stands for all addresses.
-pub(super) fn is_unusable(address: &str) -> bool {
-    match address.parse::<IpAddr>() {
-        Ok(ip) => ip.is_unspecified(),
-        Err(_) => address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()),
-    }
-}
-
-/// Address from which this host reaches a server. The first one serves that has a route.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "asks the machine for its route; a datagram socket sends nothing when it connects"
-)]
-pub(super) fn own_address(servers: &[SocketAddr]) -> Option<String> {
-    servers.iter().find_map(|server| {
-        let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
-        let socket = std::net::UdpSocket::bind(any).ok()?;
-        socket.connect(server).ok()?;
-        Some(socket.local_addr().ok()?.ip().to_string())
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -385,16 +380,6 @@ mod tests {
         assert_eq!(node_id(&directory, &*rng).unwrap(), id);
         fs::write(directory.join(ID_FILE), "").unwrap();
         assert_ne!(node_id(&directory, &*rng).unwrap(), id);
-    }
-
-    #[test]
-    fn the_address_of_a_node_is_one_host_without_a_port() {
-        for address in ["10.0.0.7", "fd00::7", "web7.example"] {
-            assert!(!is_unusable(address), "{address}");
-        }
-        for address in ["10.0.0.7:80", "[fd00::7]:80", "web7.example:80", "0.0.0.0", "::"] {
-            assert!(is_unusable(address), "{address}");
-        }
     }
 
     #[test]
@@ -422,13 +407,5 @@ mod tests {
         let web_page = answer(200).map(|answer| Answer { body: "<html>".into(), ..answer });
         assert!(matches!(renewal_outcome(&web_page), Renewal::Refused(..)));
         assert!(matches!(renewal_outcome(&Err(NoAnswer::Unreachable("".into()))), Renewal::Failed(_)));
-    }
-
-    #[tokio::test]
-    async fn a_host_on_one_machine_with_its_server_is_at_loopback() {
-        let server = World::real().net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let address = server.address().unwrap();
-        assert_eq!(own_address(&[address]).as_deref(), Some("127.0.0.1"));
-        assert_eq!(own_address(&[]), None);
     }
 }

@@ -13,8 +13,8 @@
 //! ```
 //!
 //! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which
-//! `sync` keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool
-//! through which everything reaches the cluster, and `uplink` chooses its servers. While no server answers, `programs` keeps changes for later,
+//! `sync` keeps equal to them. `lease` registers the node and renews its lease, and `address` notices that the
+//! machine has lost an address. `servers` is the one pool through which everything reaches the cluster, and `uplink` chooses its servers. While no server answers, `programs` keeps changes for later,
 //! `offline` answers reads about the host, and `copy` and `memory` have the last lists and responses, to which
 //! `corrections` applies the host's own changes. `statements` learns who may do that. `joining` uses an
 //! invitation, and `renewal` keeps the identity that it gave valid.
@@ -30,6 +30,7 @@
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
 //! and connections, on the dialects for their conversions, and on `spine-identity`. It starts no replica.
 
+mod address;
 mod boot;
 mod cache;
 mod catalog;
@@ -92,6 +93,7 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 pub use self::options::{InvalidOption, Options, Settings};
 use self::{
+    address::Addresses,
     boot::Boot,
     checks::HostChecks,
     dns::{DnsPorts, DnsRelay},
@@ -242,6 +244,7 @@ impl Agent {
         tasks.spawn(host.servers.clone().watch());
         tasks.spawn(host.servers.clone().search());
         tasks.spawn(lease::run(host.clone(), settings.lease, Boot::read(&settings.data_dir)));
+        tasks.spawn(address::watch(host.clone()));
         if enrolled.is_some() {
             let (directory, clock) = (IdentityDirectory::within(&settings.data_dir), world.clock.clone());
             let invitation = settings.invitation.clone();
@@ -426,22 +429,9 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         settings.http.clone(),
         directory,
     );
-    let node = NodeDefinition {
-        id: id.into(),
-        address: own_address(settings, &servers.addresses(), world).await?.into(),
-        meta: settings
-            .node_meta
-            .iter()
-            .map(|(key, value)| (key.as_str().into(), value.as_str().into()))
-            .collect(),
-        tagged_addresses: settings
-            .advertise_wan
-            .iter()
-            .map(|wan| ("wan".into(), wan.as_str().into()))
-            .collect(),
-    };
+    let node = own_node(settings, id, &servers.addresses(), world).await?;
     // Release 0.4.0 registered it as it is. With a corrected one, an upgrade would wait for the lease's end.
-    if lease::is_unusable(&node.address) {
+    if address::is_unusable(&node.address) {
         tracing::warn!(
             address = %node.address,
             "--advertise-addr is registered as given, but no client can use it; give one address, without a port"
@@ -456,7 +446,8 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
     store.change(|stored| stored.offers.apply_files(&definitions));
     Ok(Host {
         name: settings.name.clone(),
-        node,
+        node: parking_lot::Mutex::new(node.into()),
+        addresses: Addresses::open(directory, settings.advertise.is_none()),
         listeners: parking_lot::Mutex::default(),
         gate: spine_server::server::gate::ConnectionGate::of_agent(),
         memory: Arc::new(Memory::open(directory, world.clock.clone(), &servers.copies)),
@@ -520,18 +511,35 @@ async fn first_answer(
     }
 }
 
-/// Address of this host for the clients of its services.
-async fn own_address(
+/// Node of this host. Unless the settings name its address, that is the one from which it reaches a server.
+async fn own_node(
     settings: &Settings,
-    servers: &[ServerAddress],
+    id: String,
+    learned: &[ServerAddress],
     world: &World,
-) -> Result<String, AgentError> {
-    if let Some(address) = &settings.advertise {
-        return Ok(address.clone());
-    }
-    let mut found = Vec::new();
-    for ServerAddress { at, .. } in settings.servers.iter().chain(servers) {
-        found.extend(world.net.resolve(&at.host, at.port).await.unwrap_or_default());
-    }
-    lease::own_address(&found).ok_or(AgentError::NoAddress)
+) -> Result<NodeDefinition, AgentError> {
+    let address = if let Some(address) = &settings.advertise {
+        address.clone()
+    } else {
+        let chosen = address::choose(&*world.net, &[&settings.servers[..], learned].concat()).await;
+        chosen.ok_or(AgentError::NoAddress)?.to_string()
+    };
+    let tagged = [
+        ("wan", settings.advertise_wan.clone()),
+        ("lan_ipv4", settings.advertise_ipv4.map(|address| address.to_string())),
+        ("lan_ipv6", settings.advertise_ipv6.map(|address| address.to_string())),
+    ];
+    Ok(NodeDefinition {
+        id: id.into(),
+        address: address.into(),
+        meta: settings
+            .node_meta
+            .iter()
+            .map(|(key, value)| (key.as_str().into(), value.as_str().into()))
+            .collect(),
+        tagged_addresses: tagged
+            .into_iter()
+            .filter_map(|(tag, address)| Some((tag.into(), address?.into())))
+            .collect(),
+    })
 }

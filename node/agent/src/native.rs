@@ -27,7 +27,9 @@ use spine_consul::{
     AGENT_TOKEN, HOST,
     offer::{HostWrite, Put, ServiceOffer},
 };
-use spine_core::{CheckUpdate, Deregister, Dialect, InstanceId, InstanceUpdate, NodeName, Target};
+use spine_core::{
+    CheckUpdate, Deregister, Dialect, InstanceId, InstanceUpdate, NodeDefinition, NodeName, Target,
+};
 use spine_native::registration::decode;
 use spine_proto::v1::{
     self, catalog_client::CatalogClient, set_maintenance_request::Target as MaintenanceTarget,
@@ -80,6 +82,8 @@ impl HostCalls {
 pub(super) struct Call {
     calls: Arc<HostCalls>,
     host: Arc<Host>,
+    /// Node of the host when the call began.
+    host_node: Arc<NodeDefinition>,
     relay: Relay,
     /// The client's own. A native call gets no default token.
     token: Option<Token>,
@@ -96,7 +100,7 @@ struct Done {
 
 impl Call {
     pub(super) fn new(calls: Arc<HostCalls>, relay: Relay, token: Option<Token>, deadline: Deadline) -> Self {
-        Self { host: calls.host.clone(), calls, relay, token, deadline }
+        Self { host: calls.host.clone(), host_node: calls.host.node(), calls, relay, token, deadline }
     }
 
     /// Transport to a server.

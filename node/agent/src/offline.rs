@@ -83,7 +83,7 @@ impl Host {
         let description = HostDescription {
             datacenter: rights.datacenter.clone()?,
             name: self.name.clone(),
-            node: self.node.clone(),
+            node: Arc::unwrap_or_clone(self.node()),
             instances: instances.into_values().collect(),
             checks: checks.values().map(shown).collect(),
             shows_settings: !rights.public_discovery || rights.allows(&token, &Right::Agent, now),

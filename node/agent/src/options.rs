@@ -5,6 +5,7 @@ mod join;
 use std::{
     collections::BTreeMap,
     io,
+    net::{Ipv4Addr, Ipv6Addr},
     path::{Path, PathBuf},
     str::FromStr,
     time::Duration,
@@ -21,7 +22,7 @@ use spine_server::{
 
 use self::join::Join;
 use super::{
-    joining, lease,
+    address, joining, lease,
     servers::{ServerAddress, TlsSettings, with_port},
     tokens::{Token, TokenKind},
 };
@@ -73,6 +74,12 @@ pub struct Options {
     /// servers]
     #[arg(long, env = "SPINE_ADVERTISE_ADDR", value_name = "HOST", help_heading = HOST)]
     advertise_addr: Option<String>,
+    /// Its address for DNS questions of the type A, if --advertise-addr is of IPv6 [default: none]
+    #[arg(long, env = "SPINE_ADVERTISE_IPV4_ADDR", value_name = "IP", help_heading = HOST)]
+    advertise_ipv4_addr: Option<Ipv4Addr>,
+    /// Its address for DNS questions of the type AAAA, if --advertise-addr is of IPv4 [default: none]
+    #[arg(long, env = "SPINE_ADVERTISE_IPV6_ADDR", value_name = "IP", help_heading = HOST)]
+    advertise_ipv6_addr: Option<Ipv6Addr>,
     /// Its address for the clusters that import its services with --wan-addresses [default: the same]
     #[arg(long, env = "SPINE_ADVERTISE_WAN_ADDR", value_name = "HOST", help_heading = HOST)]
     advertise_wan_addr: Option<String>,
@@ -238,6 +245,9 @@ pub struct Settings {
     pub(super) files: DefinitionFiles,
     /// Address of the host. `None`: the one from which it reaches the servers.
     pub(super) advertise: Option<String>,
+    /// Its addresses for the clients of one family.
+    pub(super) advertise_ipv4: Option<Ipv4Addr>,
+    pub(super) advertise_ipv6: Option<Ipv6Addr>,
     /// Its address for other clusters. `None`: the same.
     pub(super) advertise_wan: Option<String>,
     /// Metadata of the host's node.
@@ -327,7 +337,7 @@ impl Options {
             return Err(invalid("--setup-only", "give --join the line that `spine invite host` prints"));
         }
         let advertise_wan = self.advertise_wan_addr.or(of_files.advertise_addr_wan);
-        if advertise_wan.as_deref().is_some_and(lease::is_unusable) {
+        if advertise_wan.as_deref().is_some_and(address::is_unusable) {
             return Err(invalid(
                 "--advertise-wan-addr",
                 "no client can use it; give one address, without a port",
@@ -367,6 +377,8 @@ impl Options {
             },
             files,
             advertise: self.advertise_addr.or(of_files.advertise_addr),
+            advertise_ipv4: self.advertise_ipv4_addr.or(of_files.advertise_addr_ipv4),
+            advertise_ipv6: self.advertise_ipv6_addr.or(of_files.advertise_addr_ipv6),
             advertise_wan,
             node_meta,
             lease,

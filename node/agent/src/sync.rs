@@ -152,8 +152,8 @@ async fn fetch_if_listed(
     let request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, target, "") };
     let answer = host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))?;
     let state: Option<HostState<Value, Value>> = decoded(&answer)?;
-    let is_own =
-        |state: &HostState<_, _>| state.node_id == host.node.id && state.address == host.node.address;
+    let node = host.node();
+    let is_own = |state: &HostState<_, _>| state.node_id == node.id && state.address == node.address;
     let Some(state) = state.filter(is_own) else { return Ok(None) };
     host.store.change(|stored| {
         stored.rights.mode = Some(state.mode);
@@ -501,8 +501,10 @@ mod tests {
             log.lock().push(seen);
             ok_with("", &serde_json::to_vec(&changes(&served.lock().clone(), seen)).unwrap())
         });
-        let (mut host, _place) = server.await.host().await;
-        (host.node.id, host.node.address) = ("id".into(), "address".into());
+        let (host, _place) = server.await.host().await;
+        let node =
+            spine_core::NodeDefinition { id: "id".into(), address: "address".into(), ..Default::default() };
+        *host.node.lock() = node.into();
         host.presence.send_replace(Presence::Registered);
         for (now, seen, requests) in [
             (vec![check("a", 3), check("b", 5)], 0, vec![0]),

@@ -2,6 +2,8 @@
 //!
 //! A kernel acknowledges also while its program is paused, and closes the connections of one that has ended. So only a
 //! machine that is off, or cut off, leaves an open connection without acknowledgements.
+//!
+//! The other socket option that needs a call of `libc` is here too.
 
 use std::time::Duration;
 
@@ -63,6 +65,20 @@ impl Descriptor {
         }
     }
 }
+
+/// Makes an IPv6 socket send from a stable address, and not from a temporary one (RFC 5014).
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "no crate of the workspace sets IPV6_ADDR_PREFERENCES")]
+pub fn prefer_stable_address(socket: &impl std::os::fd::AsRawFd) {
+    let (level, name, value) =
+        (libc::IPPROTO_IPV6, libc::IPV6_ADDR_PREFERENCES, libc::IPV6_PREFER_SRC_PUBLIC);
+    // SAFETY: the kernel reads the 4 bytes of `value`. It refuses the option for IPv4, which has no such addresses.
+    unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), 4) };
+}
+
+/// Only Linux is asked.
+#[cfg(not(target_os = "linux"))]
+pub fn prefer_stable_address(_: &impl std::os::fd::AsRawFd) {}
 
 #[cfg(not(target_os = "linux"))]
 impl Descriptor {

@@ -21,7 +21,7 @@ mod tls;
 pub mod x509;
 
 pub use self::{
-    contact::Contact,
+    contact::{Contact, prefer_stable_address},
     dial::{DialError, dial, dial_address, handshake, secure},
     guard::{Denied, Guard},
     open_files::{Descriptor, OpenFiles},

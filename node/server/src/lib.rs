@@ -27,7 +27,7 @@ mod identity;
 pub mod limits;
 pub mod machine;
 mod outgoing;
-mod own_address;
+pub mod own_address;
 pub mod probe;
 pub mod seal;
 pub mod server;

@@ -4,11 +4,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
-/// Source address of packets to `other`. No packet is sent: connecting a UDP socket is enough to select it.
-pub(crate) fn towards(other: IpAddr) -> Option<IpAddr> {
+/// Source address of packets to `other`, but no temporary one of IPv6. No packet is sent: connecting a UDP socket is
+/// enough to select it.
+pub fn towards(other: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if other.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
+    spine_net::prefer_stable_address(&socket);
     socket.connect((other, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
@@ -29,7 +31,7 @@ pub(crate) fn find(other: Option<IpAddr>) -> Option<IpAddr> {
 }
 
 /// True if the system says that an address isn't one of this machine.
-pub(crate) fn is_missing(address: IpAddr) -> bool {
+pub fn is_missing(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
 }
 

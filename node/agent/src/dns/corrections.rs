@@ -11,10 +11,11 @@ use hickory_proto::{
     rr::{Name, RData, Record},
 };
 use serde::{Deserialize, Serialize};
-use spine_core::{InstanceId, Service};
+use spine_core::{InstanceId, NodeDefinition, Service};
 
 use super::message;
 use crate::{
+    address::family_addresses,
     catalog::Catalog,
     corrections::has_tag,
     offers::{Fate, Offers},
@@ -51,13 +52,13 @@ enum Subject {
 
 impl KeptResponse {
     /// Adds the instances to a response. The server may have seen the offered form of one, or that of the catalog.
-    pub(super) fn new(response: &[u8], host_address: &Arc<str>, offers: &Offers, catalog: &Catalog) -> Self {
+    pub(super) fn new(response: &[u8], node: &NodeDefinition, offers: &Offers, catalog: &Catalog) -> Self {
         let mut instances = Vec::new();
         if let Some(subject) = Subject::of(response) {
             let offered = offers.services.values().map(|offer| &offer.content.service);
             let services = offered.chain(catalog.instances.values().map(|row| &row.service));
             let fitting = services.filter(|service| subject.fits(service));
-            instances.extend(fitting.map(|service| OwnInstance::of(service, host_address)));
+            instances.extend(fitting.map(|service| OwnInstance::of(service, node)));
             instances.sort_by(|a, b| a.id.cmp(&b.id));
             instances.dedup();
         }
@@ -107,9 +108,9 @@ impl KeptResponse {
 }
 
 impl OwnInstance {
-    fn of(service: &Service, host_address: &Arc<str>) -> Self {
+    fn of(service: &Service, node: &NodeDefinition) -> Self {
         let addresses = if service.address.is_empty() {
-            vec![host_address.clone()]
+            family_addresses(node).map(|it| it.to_string().into()).chain([node.address.clone()]).collect()
         } else {
             let tagged =
                 ["lan_ipv4", "lan_ipv6"].into_iter().filter_map(|key| service.tagged_addresses.get(key));

@@ -63,7 +63,7 @@ impl Call {
         let members = self.host.servers.members.borrow();
         let member = members.iter().find(|member| *member.name == *recipient.as_str());
         let at = member.and_then(|member| member.grpc.parse::<HostPort>().ok());
-        at.is_some_and(|at| is_same_address(&at.host, &self.host.node.address))
+        at.is_some_and(|at| is_same_address(&at.host, &self.host.node().address))
     }
 }
 

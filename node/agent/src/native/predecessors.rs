@@ -126,7 +126,8 @@ impl Predecessors {
         };
         let searches = async { tokio::join!(search(""), search(SIDECAR_SUFFIX)) };
         let (candidates, sidecars) = timeout(within, searches).await.map_err(|_| MoveError::Undecided)?;
-        let address = if service.address.is_empty() { &*host.node.address } else { &*service.address };
+        let node = host.node();
+        let address = if service.address.is_empty() { &*node.address } else { &*service.address };
         let mut rows: Vec<ServerRow> = Vec::new();
         for row in candidates? {
             let has_port = row.service.port == u32::from(service.port);
@@ -137,7 +138,7 @@ impl Predecessors {
                 rows.push(row);
             } else if row.service.address.is_empty()
                 || is_loopback(&row.service.address)
-                || [address, &*host.node.address, host.name.as_str()]
+                || [address, &*node.address, host.name.as_str()]
                     .iter()
                     .any(|own| is_same_address(&row.service.address, own))
             {
@@ -244,8 +245,8 @@ impl ServerRow {
             if self.service.address.is_empty() { &self.node_address } else { &self.service.address };
         is_same_address(published, address)
             && (!is_loopback(address)
-                || is_same_address(address, &host.node.address)
-                || is_same_address(&self.node_address, &host.node.address))
+                || is_same_address(address, &host.node().address)
+                || is_same_address(&self.node_address, &host.node().address))
     }
 
     /// True if it publishes the address of its server, and nothing listens at its port there. Silence may be a

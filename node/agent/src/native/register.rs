@@ -77,7 +77,7 @@ impl Call {
     }
 
     fn rows<'a>(&'a self, offers: &'a Offers, catalog: &'a Catalog) -> HostRows<'a> {
-        HostRows { name: &self.host.name, node: &self.host.node, offers, catalog }
+        HostRows { name: &self.host.name, node: &self.host_node, offers, catalog }
     }
 
     /// Response to a repeated registration that needs no server, and so no fresh rows either.

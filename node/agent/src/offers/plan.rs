@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use spine_consul::offer::{CheckOffer, Put, ServiceOffer};
+use spine_consul::{
+    host::is_address_check,
+    offer::{CheckOffer, Put, ServiceOffer},
+};
 use spine_core::{Check, Index, health::HOST_CONTACT};
 
 use super::{Offer, Offers, Origin, Row, SidecarOffer, Source};
@@ -129,7 +132,8 @@ impl Offers {
         let source = Source::new(Origin::Adopted, None, Some(catalog.node_created));
         let mut checks = BTreeMap::<_, Vec<_>>::new();
         let is_of_servers = |row: &Check| {
-            row.implicit || row.details.host_lease || row.definition.id.as_str() == HOST_CONTACT
+            let id = &row.definition.id;
+            row.implicit || row.details.host_lease || id.as_str() == HOST_CONTACT || is_address_check(id)
         };
         for row in catalog.checks.values().filter(|row| !is_of_servers(row)) {
             checks.entry(row.definition.service.clone()).or_default().push(CheckOffer::of_row(row));

@@ -84,7 +84,7 @@ fn registration(id: &str, port: u16, role: &str) -> String {
 }
 
 /// Response code and sorted data of the records for a question such as `A web.service.consul`.
-async fn resolve(agent: &Agent, question: &str) -> String {
+pub(crate) async fn resolve(agent: &Agent, question: &str) -> String {
     let (kind, name) = question.split_once(' ').unwrap();
     let mut message = Message::new(7, MessageType::Query, OpCode::Query);
     message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind.parse().unwrap()));

@@ -1,8 +1,9 @@
-//! A shutdown, a drain and a WAN address reach the catalog, and last as long as they should.
+//! A shutdown, a drain and a host's addresses reach the catalog, and last as long as they should.
 
 use spine_fixtures::wait;
 
 use crate::{
+    cut_off::resolve,
     site::Site,
     support::{PASSING, PATIENCE, REGISTER, Response, agent, ask, http, nodes, put, read_until, server},
 };
@@ -62,4 +63,38 @@ async fn a_host_has_its_wan_address() {
         [&addresses["lan"], &addresses["wan"], &addresses["wan_ipv4"]],
         ["10.0.0.7", "192.0.2.7", "192.0.2.7"]
     );
+}
+
+#[tokio::test]
+async fn a_host_has_an_address_of_each_family() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let files = data.path().join("definitions");
+    std::fs::create_dir(&files).unwrap();
+    let file = "advertise_addr = \"10.0.0.7\"\nadvertise_addr_ipv6 = \"fd00::7\"\nservice { name = \"web\" }";
+    std::fs::write(files.join("host.hcl"), file).unwrap();
+    let agent = agent(data.path(), "web7", http(&server), &["--config-dir", files.to_str().unwrap()]).await;
+    read_until(http(&server), PASSING, |list| nodes(list) == ["web7"]).await;
+    assert_eq!(resolve(&agent, "A web.service.consul").await, "NoError 10.0.0.7");
+    assert_eq!(resolve(&agent, "AAAA web.service.consul").await, "NoError fd00::7");
+}
+
+#[tokio::test]
+async fn an_instance_at_an_address_that_the_machine_has_lost_is_critical_until_it_has_another() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let start = async || agent(data.path(), "web7", http(&server), &[]).await;
+    let first = start().await;
+    let at = |address: &str| format!(r#"{{"Name": "web", "Address": "{address}"}}"#);
+    put(first.http.unwrap(), REGISTER, &at("203.0.113.7")).await;
+    first.stop().await;
+    assert_eq!(nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await), ["web7"]);
+
+    std::fs::write(data.path().join("web7/addresses.json"), r#"["203.0.113.7"]"#).unwrap();
+    let second = start().await;
+    assert_eq!(ask(http(&server), &format!("GET {PASSING}"), "").await.body, "[]");
+    put(second.http.unwrap(), REGISTER, &at("203.0.113.8")).await;
+    read_until(http(&server), PASSING, |list| nodes(list) == ["web7"]).await;
+    put(second.http.unwrap(), REGISTER, &at("203.0.113.7")).await;
+    read_until(http(&server), PASSING, |list| list.body == "[]").await;
 }

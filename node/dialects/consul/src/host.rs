@@ -1,11 +1,13 @@
 //! Paths, headers and bodies of the calls between host agents and servers. Both may be of different releases,
 //! so fields are only added.
 
+mod lost_address;
 mod timing;
 
 pub use crate::datacenter::{LINK_AGE, NO_COPY, NO_DATACENTER};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -18,7 +20,10 @@ use spine_core::{
 };
 use spine_registry::pace::{self, Pace};
 
-pub use self::timing::{ProgramCredential, RowAge, RowTiming, TimingRequest, TimingResponse};
+pub use self::{
+    lost_address::{AddressChecks, is_address_check},
+    timing::{ProgramCredential, RowAge, RowTiming, TimingRequest, TimingResponse},
+};
 use crate::duration::GoDuration;
 
 /// Error as the native API reports it. The status of HTTP says too little: a full state and an overload both have 429.
@@ -120,6 +125,15 @@ pub struct HostRegistration {
     /// Its address for other clusters. Empty if that is the same.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub wan_address: Arc<str>,
+    /// Its further addresses, for clients that ask for one family.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub family_addresses: Vec<IpAddr>,
+    /// Address that this run of the agent has registered before, if it has another one now. A clone has none.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub previous_address: Arc<str>,
+    /// Addresses that it has advertised, and that its machine has lost.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_addresses: Vec<IpAddr>,
     /// Metadata of its node.
     pub node_meta: BTreeMap<Arc<str>, Arc<str>>,
     /// Time to live of the lease.

@@ -1,6 +1,9 @@
 //! Settings of a Consul client's file that have an equivalent in the host agent.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use serde::de::DeserializeOwned;
 use spine_model::{
@@ -20,6 +23,10 @@ pub struct ClientSettings {
     pub retry_join: Vec<String>,
     /// Address of the node.
     pub advertise_addr: Option<String>,
+    /// Its address for clients of IPv4.
+    pub advertise_addr_ipv4: Option<Ipv4Addr>,
+    /// Its address for clients of IPv6.
+    pub advertise_addr_ipv6: Option<Ipv6Addr>,
     /// Its address for other clusters.
     pub advertise_addr_wan: Option<String>,
     /// Metadata of the node.
@@ -41,6 +48,8 @@ impl ClientSettings {
     pub(super) fn merge(&mut self, later: Self) {
         self.node_name = later.node_name.or(self.node_name.take());
         self.advertise_addr = later.advertise_addr.or(self.advertise_addr.take());
+        self.advertise_addr_ipv4 = later.advertise_addr_ipv4.or(self.advertise_addr_ipv4);
+        self.advertise_addr_ipv6 = later.advertise_addr_ipv6.or(self.advertise_addr_ipv6);
         self.advertise_addr_wan = later.advertise_addr_wan.or(self.advertise_addr_wan.take());
         self.agent_token = later.agent_token.or(self.agent_token.take());
         self.default_token = later.default_token.or(self.default_token.take());
@@ -57,6 +66,8 @@ impl ClientSettings {
             ("node_name", self.node_name.is_some()),
             ("retry_join", !self.retry_join.is_empty()),
             ("advertise_addr", self.advertise_addr.is_some()),
+            ("advertise_addr_ipv4", self.advertise_addr_ipv4.is_some()),
+            ("advertise_addr_ipv6", self.advertise_addr_ipv6.is_some()),
             ("advertise_addr_wan", self.advertise_addr_wan.is_some()),
             ("node_meta", !self.node_meta.is_empty()),
             ("acl.tokens.agent", self.agent_token.is_some()),
@@ -112,6 +123,14 @@ fn apply(name: &str, member: &Member, content: &mut Content) -> Result<(), &'sta
             Some(address) if address.contains("{{") => unusable(TEMPLATE),
             address => settings.advertise_addr = address,
         },
+        "advertiseaddripv4" => match text()? {
+            Some(address) if address.contains("{{") => unusable(TEMPLATE),
+            address => settings.advertise_addr_ipv4 = parsed(address, "must be an IPv4 address")?,
+        },
+        "advertiseaddripv6" => match text()? {
+            Some(address) if address.contains("{{") => unusable(TEMPLATE),
+            address => settings.advertise_addr_ipv6 = parsed(address, "must be an IPv6 address")?,
+        },
         "advertiseaddrwan" => match text()? {
             Some(address) if address.contains("{{") => unusable(TEMPLATE),
             address => settings.advertise_addr_wan = address,
@@ -159,6 +178,13 @@ fn apply(name: &str, member: &Member, content: &mut Content) -> Result<(), &'sta
 
 fn typed<T: DeserializeOwned>(member: &Member, problem: &'static str) -> Result<T, &'static str> {
     serde_json::from_value(member.value.to_value()).map_err(|_| problem)
+}
+
+fn parsed<T: std::str::FromStr>(
+    text: Option<String>,
+    problem: &'static str,
+) -> Result<Option<T>, &'static str> {
+    text.map(|text| text.parse().map_err(|_| problem)).transpose()
 }
 
 fn host(address: &str) -> &str {

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use futures::future::try_join_all;
 use http::StatusCode;
 use spine_core::{
     AGENT_STOPPED, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind,
@@ -21,7 +22,7 @@ use crate::{
     body,
     call::{Call, HandlerResult},
     error::Failure,
-    host::{HostRegistration, HostState, LeaseRenewal, ProbeReport, Removed, path},
+    host::{AddressChecks, HostRegistration, HostState, LeaseRenewal, ProbeReport, Removed, path},
     reply::Reply,
     routes::{Route, route_table},
 };
@@ -43,13 +44,19 @@ const LEASE: &str = "serfHealth";
 /// Critical check of a host that shuts down. The lease can't say that, because sessions would end with it.
 const SHUTDOWN: &str = "_host_shutdown";
 /// Time for which the node of a host stays registered after its lease has ended.
-const KEPT: Ttl = Ttl::seconds(72 * 60 * 60);
+pub(crate) const KEPT: Ttl = Ttl::seconds(72 * 60 * 60);
 
 /// Node whose agent sends the request. Each call here authorizes the request's own credential for that node,
 /// so the header needs no other proof.
 fn agents_node(call: &Call) -> Result<NodeName, Failure> {
     let missing = || Failure::bad_request("Missing header X-Spine-Host: only host agents use this call");
-    let node = call.named_host()?.ok_or_else(missing)?;
+    call.named_host()?.ok_or_else(missing)
+}
+
+/// The same for a call that only a registered agent makes. Its connection shows whether the host's machine is alive.
+/// That of another agent doesn't: it may be a clone, or have another address than the node.
+fn connected_node(call: &Call) -> Result<NodeName, Failure> {
+    let node = agents_node(call)?;
     // A blocking query is authorized only with its answer, and a stranger must not speak for the host meanwhile.
     if let Some(connected) = call.connected_host.as_ref().filter(|_| call.host().is_ok()) {
         connected.get_or_init(|| node.clone());
@@ -78,14 +85,19 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     let mut details = CheckDetails::default();
     details.host_lease = true;
     details.agent_reports_misses = body.reports_misses;
-    let register = Register {
-        node: node.clone(),
-        node_update: Some(definition(body)),
-        service: None,
-        checks: Vec::new(),
-        existing: ExistingChecks::Overwrite,
-        heartbeat: None,
-    };
+    let before = call.unrestricted_view().ask(&HostRows(node.clone()))?.value;
+    let claim = before.as_ref().map_or(Claim::Plain, |host| Claim::of(host, &body));
+    let address_checks = before.filter(|_| claim != Claim::Foreign).map_or_default(|host| {
+        AddressChecks::of(&host.instances, &host.checks, &body.address, &body.lost_addresses)
+    });
+    let register = Register { node_update: Some(definition(body)), ..with_checks(&node, Vec::new()) };
+    // First, so that no dead address returns with the lease.
+    let missing = address_checks.missing.into_iter().map(|check| with_checks(&node, vec![check]));
+    propose_for_host(&call, &node, missing.map(|register| Command::Register(register.into()))).await?;
+    if claim == Claim::NewAddress {
+        // With the lease in the same command, the core would take it for a clone's.
+        call.register(register.clone().into()).await?;
+    }
     let registration = Registration::from(register).with_checks([(check, details)]);
     if has_rebooted {
         call.register(with_ended_lease(registration.clone())).await?;
@@ -94,9 +106,60 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     if needs_renewal {
         call.propose(Command::CheckUpdate(renewal)).await?;
     }
+    let removal = |id| Deregister { node: node.clone(), target: Target::Check(id), scope: Scope::Host };
+    propose_for_host(&call, &node, address_checks.needless.into_iter().map(removal).map(Command::Deregister))
+        .await?;
     remove_if_present(&call, &node, SHUTDOWN).await?;
     remove_if_present(&call, &node, HOST_CONTACT).await?;
+    connected_node(&call)?;
     Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Claim of a registration to the node of its name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Claim {
+    /// The node is this host's at this address, or has no living agent.
+    Plain,
+    /// The agent that holds the lease has another address now.
+    NewAddress,
+    /// Another agent holds the lease, so the core refuses the registration.
+    Foreign,
+}
+
+impl Claim {
+    fn of(host: &HostView, body: &HostRegistration) -> Self {
+        let NodeDefinition { id, address, .. } = &host.node.definition;
+        let is_held = |check: &Arc<Check>| {
+            check.details.host_lease && check.status != Status::Critical && !check.is_restored_lease()
+        };
+        if !host.checks.iter().any(is_held) || (id, address) == (&body.id, &body.address) {
+            Self::Plain
+        } else if (id, address) == (&body.id, &body.previous_address) {
+            Self::NewAddress
+        } else {
+            Self::Foreign
+        }
+    }
+}
+
+/// Proposes changes of the checks of a host's instances. Its agent has no right to their services, but could remove
+/// them all. A rejection means that the instance has just gone.
+async fn propose_for_host(
+    call: &Call,
+    node: &NodeName,
+    commands: impl ExactSizeIterator<Item = Command>,
+) -> Result<(), Failure> {
+    if commands.len() > 0 {
+        call.require(agents_need(node))?;
+        let cx = Context::new(Dialect::Internal);
+        try_join_all(commands.map(|command| call.registry().propose(&cx, command))).await?;
+    }
+    Ok(())
+}
+
+fn with_checks(node: &NodeName, checks: Vec<CheckDefinition>) -> Register {
+    let existing = ExistingChecks::Overwrite;
+    Register { node: node.clone(), node_update: None, service: None, checks, existing, heartbeat: None }
 }
 
 /// Removes a check that keeps a host out of lookups while it is away.
@@ -127,15 +190,7 @@ pub(crate) async fn shut_down(call: Call) -> HandlerResult {
         deregister_after: None,
         thresholds: Thresholds::default(),
     };
-    let register = Register {
-        node,
-        node_update: None,
-        service: None,
-        checks: vec![check],
-        existing: ExistingChecks::Overwrite,
-        heartbeat: None,
-    };
-    call.propose(Command::Register(Box::new(register))).await?;
+    call.propose(Command::Register(with_checks(&node, vec![check]).into())).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
@@ -187,6 +242,10 @@ fn definition(body: HostRegistration) -> NodeDefinition {
             version.map(|version| format!("{network}_{version}")).into_iter().chain([network.to_owned()]);
         tagged_addresses.extend(tags.map(|tag| (tag.into(), address.clone())));
     }
+    for other in body.family_addresses {
+        let tag = if other.is_ipv4() { "lan_ipv4" } else { "lan_ipv6" };
+        tagged_addresses.insert(tag.into(), other.to_string().into());
+    }
     NodeDefinition { id: body.id, tagged_addresses, address, meta: body.node_meta }
 }
 
@@ -219,7 +278,7 @@ fn lease_report(node: &NodeName, problems: &[String]) -> Result<CheckUpdate, Fai
 /// Agents of every release register their host again at once after that error. So it also serves to store
 /// a detail of a new feature level, and to replace a restored node with the present one.
 pub(crate) async fn renew(call: Call) -> HandlerResult {
-    let node = agents_node(&call)?;
+    let node = connected_node(&call)?;
     let body: LeaseRenewal =
         if call.body.is_empty() { LeaseRenewal::default() } else { body::decode_leniently(&call)? };
     let mut update = lease_report(&node, &body.problems)?;
@@ -245,7 +304,9 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
 /// Reads the node of a host with everything on it, or `null`. A blocking query with `?changes` gets only the
 /// rows that are newer than its index.
 pub(crate) async fn state(call: Call) -> HandlerResult {
-    let found = call.query(&HostRows(agents_node(&call)?)).await?;
+    let is_blocking = call.params.wait()?.is_some();
+    let node = if is_blocking { connected_node(&call)? } else { agents_node(&call)? };
+    let found = call.query(&HostRows(node)).await?;
     let mut state = found.value.map(|host| host_state(host, &call));
     if call.params.has("changes")
         && let (Some(state), Some((seen, _))) = (&mut state, call.params.wait()?)
@@ -291,7 +352,7 @@ pub(crate) async fn checks(call: Call) -> HandlerResult {
 
 /// Stores the result of a probe that a host agent has run.
 pub(crate) async fn report(call: Call) -> HandlerResult {
-    let node = agents_node(&call)?;
+    let node = connected_node(&call)?;
     let body: ProbeReport = body::decode_leniently(&call)?;
     let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
     let update = CheckUpdate {
