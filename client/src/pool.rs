@@ -219,6 +219,11 @@ impl Pool {
         self.shared.servers.host()
     }
 
+    /// Address of that host.
+    pub(crate) fn host_address(&self) -> Option<&str> {
+        self.shared.servers.host_address()
+    }
+
     /// Makes a call, retrying it at other servers where that is safe, until the deadline.
     pub(crate) async fn call<T: Rpc>(&self, kind: Kind, request: T) -> Result<T::Response> {
         self.permit(kind)?;

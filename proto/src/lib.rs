@@ -7,6 +7,7 @@
 //! it, the crate has the messages and clients of the native API.
 
 pub mod framing;
+pub mod loopback;
 mod secret;
 pub mod split;
 mod unary;

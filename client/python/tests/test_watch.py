@@ -1,9 +1,13 @@
 """Tests of the blocking queries of a resolver, and of the pauses between them. No sockets, no clock."""
 
+import json
+from dataclasses import replace
+
 import pytest
 
-from hms_spine import SpineError
+from hms_spine import NotFound, SpineError
 from hms_spine.message import Answer
+from hms_spine.operations import lookup
 from hms_spine.watch import Watch
 
 
@@ -58,3 +62,27 @@ def test_after_failures_it_waits_longer_each_time_up_to_a_bound() -> None:
 def test_what_is_no_list_of_instances_is_refused(body: bytes) -> None:
     with pytest.raises(SpineError):
         Watch("photo").answered(Answer(200, body, 7))
+
+
+@pytest.mark.parametrize(
+    ("node_address", "host_address", "is_kept"),
+    [
+        ("10.0.0.7", "10.0.0.8", False),
+        ("10.0.0.7", "10.0.0.7", True),
+        ("10.0.0.7", "", True),
+        ("10.0.0.7", "127.0.0.1", True),
+        ("127.0.0.1", "10.0.0.8", True),
+    ],
+)
+def test_an_agent_gives_no_loopback_instance_of_another_machine(
+    node_address: str, host_address: str, *, is_kept: bool
+) -> None:
+    node = {"Node": "web7", "Address": node_address}
+    rows = [{"Node": node, "Service": {"ID": at, "Address": at, "Port": 80}} for at in ("10.0.0.9", "localhost")]
+    answer = Answer(200, json.dumps(rows[1:]).encode(), 7, host_address=host_address)
+    assert len(Watch("photo").answered(replace(answer, body=json.dumps(rows).encode()))) == 1 + is_kept
+
+    looking = lookup("photo")
+    next(looking)
+    with pytest.raises(StopIteration if is_kept else NotFound):
+        looking.send(answer)

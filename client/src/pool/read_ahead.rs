@@ -113,7 +113,9 @@ impl<T: Message> ServedStream<T> {
         let request = pool.request(request, end).await;
         let connection = server.connection(Traffic::Streams);
         let opening = async {
-            let mut messages = R::send(Channel::clone(&connection), request).await?.into_inner();
+            let (metadata, mut messages, _) =
+                R::send(Channel::clone(&connection), request).await?.into_parts();
+            pool.shared.servers.recognize_agent(server, &metadata);
             let first = if timing.begins_at_once { messages.message().await? } else { None };
             Ok((messages, first))
         };

@@ -33,6 +33,8 @@ const NO_LEADER: usize = usize::MAX;
 const LEADER: &str = "spine-leader";
 /// Metadata key of a response: node of the host whose agent has answered.
 const HOST: &str = "spine-host";
+/// Metadata key of an agent's response: address of its host.
+const HOST_ADDRESS: &str = "spine-host-address";
 /// Metadata key of an agent's response, if it reaches the servers by TLS.
 const SERVERS_TLS: &str = "spine-servers-tls";
 /// Interval between the lookups of a name that is in use.
@@ -64,6 +66,8 @@ pub(super) struct Servers {
 #[derive(Debug)]
 struct HostAgent {
     node: String,
+    /// Address of its host when it first answered. Empty for an agent of release 0.7.0.
+    address: String,
     /// Address at which it has answered. The other addresses of its name may be those of other hosts.
     machine: Option<MachineAddress>,
 }
@@ -130,13 +134,23 @@ impl Servers {
         let Some(node) = metadata.get(HOST).and_then(|node| node.to_str().ok()) else { return };
         self.agent_uses_tls.fetch_or(metadata.contains_key(SERVERS_TLS), Ordering::Relaxed);
         if self.named.len() == 1 {
-            self.agent.get_or_init(|| HostAgent { node: node.to_owned(), machine: server.machine });
+            let address = metadata.get(HOST_ADDRESS).and_then(|it| it.to_str().ok()).unwrap_or_default();
+            self.agent.get_or_init(|| HostAgent {
+                node: node.to_owned(),
+                address: address.to_owned(),
+                machine: server.machine,
+            });
         }
     }
 
     /// Node of that agent's host.
     pub(super) fn host(&self) -> Option<&str> {
         self.agent.get().map(|agent| &*agent.node)
+    }
+
+    /// Address of that host.
+    pub(super) fn host_address(&self) -> Option<&str> {
+        self.agent.get().map(|agent| &*agent.address)
     }
 
     /// True if an agent adds the TLS that this client lacks. The servers would refuse the client, but only after its

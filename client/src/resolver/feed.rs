@@ -216,5 +216,5 @@ fn select<'a>(endpoint: &'a v1::Endpoint, wanted: &InstanceFilter) -> Option<Sel
     let node = endpoint.node.as_ref().and_then(|node| node.definition.as_ref());
     let node_address = node.map_or("", |node| &node.address);
     let healthy = wanted.target(&instance.node, node_address, service, endpoint.status());
-    Some(Selected { tags: &service.tags, healthy })
+    wanted.reaches(&instance.node, node_address, service).then_some(Selected { tags: &service.tags, healthy })
 }

@@ -136,6 +136,7 @@ impl ResolverBuilder {
             Error::Config("a resolver needs a tokio runtime that updates it: start it within one".to_owned())
         })?;
         let confirmed = (self.clock)();
+        self.wanted.caller = Some(self.client.clone());
         let (source, resolved) = Source::start(&self.client, &mut self.wanted).await?;
         let shared = Arc::new(Shared {
             wanted: self.wanted,

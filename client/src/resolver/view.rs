@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_proto::{
+    loopback::is_out_of_reach,
     v1::{self, Status, event::Change},
     version::will_do,
 };
 
-use crate::limits::INSTANCES_MAX;
+use crate::{Client, limits::INSTANCES_MAX};
 
 /// Key of an instance or a check: the name of its node, and its id on that node.
 type ItemKey = (String, String);
@@ -27,6 +28,8 @@ pub(crate) struct InstanceFilter {
     pub(crate) warning: bool,
     /// Link whose copy has the service. Empty for this cluster's own.
     pub(crate) link: String,
+    /// Client whose agent, if it has one, tells which loopback addresses are this host's.
+    pub(crate) caller: Option<Client>,
 }
 
 /// Effect of an event on the view.
@@ -187,13 +190,13 @@ impl ServiceView {
         let worst = self.worst();
         let mut resolved = Resolved::default();
         for ((node, id), service) in &self.instances {
-            if !wanted.matches(service) {
+            let node_address = self.nodes.get(node).map_or("", String::as_str);
+            if !wanted.matches(service) || !wanted.reaches(node, node_address, service) {
                 continue;
             }
             resolved.registered += 1;
             let of = |instance: &str| worst.get(&(node.as_str(), instance)).copied();
             let status = of(id).max(of("")).unwrap_or(Status::Passing);
-            let node_address = self.nodes.get(node).map_or("", String::as_str);
             resolved.targets.extend(wanted.target(node, node_address, service, status));
         }
         resolved
@@ -226,6 +229,14 @@ impl InstanceFilter {
         let mut versions = service.meta.get("version").into_iter().chain(&service.tags);
         let is_version = self.version.is_empty() || versions.any(|is| will_do(is, &self.version));
         is_version && self.tags.iter().all(|tag| tags.contains(tag))
+    }
+
+    /// False for an instance on the loopback interface of another host.
+    pub(crate) fn reaches(&self, node: &str, node_address: &str, service: &v1::Service) -> bool {
+        let Some(pool) = self.caller.as_ref().map(|client| &client.kv.caller().pool) else { return true };
+        // The host may have got another address since its agent has first answered.
+        let is_own = self.link.is_empty() && pool.host().is_some_and(|host| host.eq_ignore_ascii_case(node));
+        is_own || !is_out_of_reach(&service.address, node_address, pool.host_address().unwrap_or_default())
     }
 
     /// Target of an instance, if its status permits requests.

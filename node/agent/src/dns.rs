@@ -11,8 +11,8 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use futures::FutureExt;
 use http::{HeaderValue, Method};
 use parking_lot::Mutex;
-use spine_consul::host::{DNS_PROFILE, path};
-use spine_dns::Transport;
+use spine_consul::host::{DNS_PROFILE, HOST_ADDRESS, path};
+use spine_dns::{Transport, Unresolved};
 use spine_replica::world::{
     net::{Listener, Net, Stream},
     rng::Rng,
@@ -189,9 +189,18 @@ impl DnsRelay {
         let Ok(_permit) = (!is_own).then(|| self.recursions.try_acquire()).transpose() else {
             return Some(message::failure(question));
         };
-        let Some(recursors) = self.recursors.as_ref().filter(|_| !is_own) else {
+        let Some(recursors) = &self.recursors else {
             return Some(self.of_cluster(transport, question).await);
         };
+        if is_own {
+            let response = self.of_cluster(transport, question).await;
+            let unresolved =
+                Unresolved::of_response(question, &response, transport, |it| !self.is_of_cluster(it));
+            return Some(match unresolved {
+                Some(unresolved) => recursors.complete(unresolved, transport, &self.recursions).await,
+                None => response,
+            });
+        }
         // The catalog knows the names of its own addresses.
         if message::is_in_domain(question, "arpa") {
             let response = self.of_cluster(transport, question).await;
@@ -263,6 +272,7 @@ impl DnsRelay {
         let request = ServerRequest::own(Method::POST, target, question.to_vec());
         let token = self.host.tokens.get(TokenKind::Default);
         let mut request = ServerRequest { lane: Lane::Programs, ..request };
+        request.headers.insert(HOST_ADDRESS, self.host.address_header());
         if self.host.keeps_copies && self.local.lacks_profile() {
             request.headers.insert(DNS_PROFILE, HeaderValue::from_static("true"));
         }

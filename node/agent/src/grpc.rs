@@ -58,6 +58,7 @@ use crate::limits::{AGENT_GRPC_CONNECTIONS_MAX, AGENT_GRPC_READ_BYTES_MAX, AGENT
 
 /// Metadata of every response: the node of this host. By it a client knows that it speaks to an agent.
 const HOST: HeaderName = HeaderName::from_static(spine_native::HOST);
+const HOST_ADDRESS: HeaderName = HeaderName::from_static(spine_native::HOST_ADDRESS);
 /// Metadata of every response if the agent reaches the servers by TLS. A client without TLS must not try them itself.
 const SERVERS_TLS: HeaderName = HeaderName::from_static("spine-servers-tls");
 const REGISTER: &str = "/spine.v1.Catalog/Register";
@@ -180,12 +181,17 @@ impl Connection {
                 request.headers_mut().insert(HOST, self.calls.host.name_header());
                 self.relay.pass(request.map(Body::new)).await
             }
+            "/spine.v1.Catalog/Resolve" => {
+                request.headers_mut().insert(HOST_ADDRESS, self.calls.host.address_header());
+                self.relay.pass(request.map(Body::new)).await
+            }
             _ => self.relay.pass(request.map(Body::new)).await,
         };
         if class.effect.may_change_lookups() {
             self.calls.host.servers.copies.table().record_write(Instant::now());
         }
         response.headers_mut().insert(HOST, self.calls.host.name_header());
+        response.headers_mut().insert(HOST_ADDRESS, self.calls.host.address_header());
         if self.calls.host.servers.use_tls() {
             response.headers_mut().insert(SERVERS_TLS, 1.into());
         }

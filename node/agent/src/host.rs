@@ -151,6 +151,10 @@ impl Host {
         }
     }
 
+    pub(super) fn address_header(&self) -> HeaderValue {
+        HeaderValue::from_str(&self.node().address).unwrap_or(HeaderValue::from_static(""))
+    }
+
     pub(super) fn name_header(&self) -> HeaderValue {
         HeaderValue::from_str(self.name.as_str()).unwrap_or(HeaderValue::from_static(""))
     }

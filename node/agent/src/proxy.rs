@@ -22,7 +22,7 @@ use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use spine_consul::{
     AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE, classify,
-    host::{ERROR_CODE, RIGHTS},
+    host::{ERROR_CODE, HOST_ADDRESS, RIGHTS},
     instances::listed_service,
     offer::{self, HostWrite},
 };
@@ -121,7 +121,11 @@ impl Proxy {
         }
         let local = control::call(&parts);
         if local.is_none() && parts.method == Method::GET && !is_streamed(&parts) {
-            return self.get(&parts).await;
+            let address =
+                listed_service(parts.uri.path()).map(|_| (HOST_ADDRESS, self.host.address_header()));
+            let mut response = self.get(&parts).await;
+            response.headers_mut().extend(address);
+            return response;
         }
         let size = body.size_hint().exact();
         let is_long = size.is_some_and(|size| size > AGENT_REQUEST_BYTES_MAX as u64);

@@ -198,3 +198,8 @@ fn socket_address(endpoint: &Endpoint, port_name: &str) -> Result<SocketAddr, &'
     let ip = ip_of(endpoint.address()).ok_or("host names are not supported; register an IP address")?;
     Ok((ip, if details.proxy.is_some() { own } else { port }).into())
 }
+
+/// True if an instance listens on the loopback interface of another machine than that of the host at `caller`.
+pub fn is_out_of_reach(endpoint: &Endpoint, caller: &str) -> bool {
+    spine_proto::loopback::is_out_of_reach(endpoint.address(), &endpoint.node.definition.address, caller)
+}

@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -58,6 +59,8 @@ class Instance:
     tags: tuple[str, ...]
     weight: int
     checks: tuple[Check, ...]
+    #: Address of its node if it listens on the loopback interface there, else empty.
+    local_to: str = ""
 
     @classmethod
     def decode(cls, entry: Mapping[str, Any]) -> Instance:
@@ -73,12 +76,21 @@ class Instance:
             tags=tuple(service.get("Tags") or ()),
             weight=int(weights.get("Passing", 1)),
             checks=tuple(Check.decode(row) for row in entry.get("Checks") or ()),
+            local_to=node.get("Address", "") if is_loopback(service.get("Address") or "") else "",
         )
 
     @property
     def passing(self) -> bool:
         """True if every check of the instance and of its node passes."""
         return all(check.passing for check in self.checks)
+
+    def is_reachable_from(self, host_address: str) -> bool:
+        """Returns false if the instance listens on the loopback interface of another machine.
+
+        Machines are told apart by their addresses. One without an address or with a loopback address may be any.
+        """
+        machines = {self.local_to.lower(), host_address.lower()}
+        return len(machines) == 1 or any(not machine or is_loopback(machine) for machine in machines)
 
     def is_version(self, version: str) -> bool:
         """Returns true if the instance has this version in its metadata, or as a tag if another client registered it.
@@ -158,6 +170,15 @@ def failed_threshold(instances: Sequence[Instance]) -> int:
         (check.failures_before_critical for instance in instances for check in instance.checks if not check.passing),
         1,
     )
+
+
+def is_loopback(host: str) -> bool:
+    """Returns true if connections to a host stay on the caller's machine."""
+    try:
+        address = ip_address(host.strip("[]"))
+    except ValueError:
+        return host.lower() == "localhost"
+    return address.is_loopback or address.is_unspecified
 
 
 def _checked_weight(weight: int) -> int:

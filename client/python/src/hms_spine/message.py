@@ -78,6 +78,8 @@ class Answer:
     link_age: int = 0
     #: True if no server had a leader, and this is the state of one of them.
     is_stale: bool = False
+    #: Address of the host whose agent has returned a list of instances; empty if a server has.
+    host_address: str = ""
 
     @property
     def is_filtered(self) -> bool:

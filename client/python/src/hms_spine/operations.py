@@ -131,6 +131,7 @@ def _lookup(name: str, version: str | None, datacenter: str | None) -> Operation
     is_plain = version is None and not datacenter
     if not instances and is_plain:
         return (yield from _lookup_key(name, answer.visibility))
+    instances = reachable(instances, answer)
     healthy = passing(name, of_version(name, instances, version, answer.visibility))
     if is_plain and split.could_matter(healthy):
         with suppress(SpineError):
@@ -155,6 +156,14 @@ def instances_in(answer: Answer) -> list[Instance]:
         return [Instance.decode(entry) for entry in document]
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise SpineError(f"the response is not a list of instances, check the registry URL: {error!r}") from error
+
+
+def reachable(instances: list[Instance], answer: Answer) -> list[Instance]:
+    """Leaves out the instances on the loopback interfaces of other hosts, if an agent has answered."""
+    kept = [instance for instance in instances if instance.is_reachable_from(answer.host_address)]
+    if instances and not kept:
+        _LOGGER.warning("%s listens on another host; register it with that host's address", instances[0].url)
+    return kept
 
 
 def _register_instance(name: str, body: dict[str, Any]) -> Operation[None]:

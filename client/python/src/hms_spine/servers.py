@@ -215,7 +215,8 @@ def answer_of(response: http.client.HTTPResponse, body: bytes, *, has_token: boo
     elif response.headers.get("X-Consul-Default-ACL-Policy") == "deny" and not has_token:
         visibility = Visibility.UNKNOWN
     link_age = _number_in(response.headers, "X-Spine-Link-Age")
-    return Answer(response.status, body, index_of(response.headers), visibility, link_age=link_age)
+    index, host_address = index_of(response.headers), response.headers.get("X-Spine-Host-Address", "")
+    return Answer(response.status, body, index, visibility, link_age=link_age, host_address=host_address)
 
 
 def index_of(headers: http.client.HTTPMessage) -> int:

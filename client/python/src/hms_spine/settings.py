@@ -3,11 +3,11 @@
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from . import context
 from .credential import Credential
+from .instance import is_loopback
 from .tls import TlsFiles
 
 DEFAULT_URL = "http://localhost:8500"
@@ -110,7 +110,7 @@ def _urls(cluster: _Layer, addresses: Sequence[str], *, has_ca: bool, has_creden
     schemes = {address.partition("://")[0] for address in addresses if "://" in address}
     has_tls = has_ca or bool(schemes & {"https", "grpcs"})
     hosts = [_host(address) for address in addresses]
-    remote = [host for host in hosts if not _is_local(host)]
+    remote = [host for host in hosts if not is_loopback(host)]
     if has_credential and remote and not has_tls and not schemes & {"http", "grpc"}:
         raise ValueError(
             f"the credential would go to {remote[0]} in plain text: give the cluster's CA or https:// for TLS, or begin"
@@ -118,14 +118,6 @@ def _urls(cluster: _Layer, addresses: Sequence[str], *, has_ca: bool, has_creden
         )
     form = "https://{}:8501" if has_tls else "http://{}:8500"
     return [form.format(f"[{host}]" if ":" in host else host) for host in hosts]
-
-
-def _is_local(host: str) -> bool:
-    try:
-        address = ip_address(host)
-    except ValueError:
-        return host == "localhost"
-    return address.is_loopback or address.is_unspecified
 
 
 def _hosts_of(cluster: _Layer) -> set[str]:

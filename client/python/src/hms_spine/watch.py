@@ -4,7 +4,7 @@ from . import split
 from ._queries import Queries
 from .instance import Instance
 from .message import Answer
-from .operations import health, instances_in
+from .operations import health, instances_in, reachable
 
 
 class Watch(Queries):
@@ -16,7 +16,7 @@ class Watch(Queries):
 
     def answered(self, answer: Answer) -> list[Instance]:
         """Returns the instances in the response. Raises `SpineError` if it has another content: then call `failed`."""
-        instances = instances_in(answer)
+        instances = reachable(instances_in(answer), answer)
         self.advance(answer)
         return instances
 

@@ -95,7 +95,7 @@ impl LocalDns {
             shares: &snapshot.shares,
             serial: snapshot.promise.index.max(snapshot.index),
         };
-        let response = question.answer(copy, &host.name, self.next_order())?;
+        let response = question.answer(copy, &host.name, &host.node().address, self.next_order())?;
         // It is older than the list, and would return once that is dropped.
         host.memory.forget_dns(&(transport, message::recognizable(message)?));
         host.servers.copies.table().dns_answers += 1;
@@ -128,7 +128,7 @@ impl LocalDns {
             shares: &VersionShares(list.facts.shares),
             serial: list.facts.index,
         };
-        question.answer(copy, &host.name, self.next_order())
+        question.answer(copy, &host.name, &host.node().address, self.next_order())
     }
 
     /// Follows the service for which a server has answered, so that all other forms of the question have a list too.

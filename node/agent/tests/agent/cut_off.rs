@@ -83,8 +83,8 @@ fn registration(id: &str, port: u16, role: &str) -> String {
     json!({"Name": "pg", "ID": id, "Port": port, "Tags": [role]}).to_string()
 }
 
-/// Response code and sorted data of the records for a question such as `A web.service.consul`.
-pub(crate) async fn resolve(agent: &Agent, question: &str) -> String {
+/// Response to a question such as `A web.service.consul`.
+pub(crate) async fn response_to(agent: &Agent, question: &str) -> Message {
     let (kind, name) = question.split_once(' ').unwrap();
     let mut message = Message::new(7, MessageType::Query, OpCode::Query);
     message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind.parse().unwrap()));
@@ -92,7 +92,12 @@ pub(crate) async fn resolve(agent: &Agent, question: &str) -> String {
     client.send_to(&message.to_vec().unwrap(), agent.dns.unwrap()).await.unwrap();
     let mut buffer = [0; 512];
     let length = timeout(PATIENCE, client.recv(&mut buffer)).await.unwrap().unwrap();
-    let response = Message::from_vec(&buffer[..length]).unwrap();
+    Message::from_vec(&buffer[..length]).unwrap()
+}
+
+/// Its code, and the sorted data of its records.
+pub(crate) async fn resolve(agent: &Agent, question: &str) -> String {
+    let response = response_to(agent, question).await;
     let mut data: Vec<_> = response.answers.iter().map(|record| record.data.to_string()).collect();
     data.sort();
     let ports = data.iter().map(|data| data.split(' ').nth(2).unwrap_or(data));

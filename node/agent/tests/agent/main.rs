@@ -1,5 +1,6 @@
 //! Tests of a host agent in this process.
 
+mod addresses;
 mod changes;
 mod copy;
 mod cut_off;

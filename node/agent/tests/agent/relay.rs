@@ -55,7 +55,7 @@ pub(crate) async fn exchange(
     request: Request<Body>,
 ) -> (HeaderMap, Bytes, Option<HeaderMap>) {
     let (mut head, body) = connect(address).await.send_request(request).await.unwrap().into_parts();
-    for varying in ["date", "spine-host"] {
+    for varying in ["date", "spine-host", "spine-host-address"] {
         head.headers.remove(varying);
     }
     let body = body.collect().await.unwrap();

@@ -86,6 +86,9 @@ pub const ERROR_CODE: HeaderName = HeaderName::from_static("x-spine-error-code")
 /// Response header of an agent that has answered a repeated report or registration itself.
 pub const ANSWERED_BY: HeaderName = HeaderName::from_static("x-spine-answered-by");
 
+/// Header with the address of an agent's host, in its DNS questions and in the lists of instances that it returns. It
+/// tells which loopback addresses are that host's.
+pub const HOST_ADDRESS: HeaderName = HeaderName::from_static("x-spine-host-address");
 /// Header with which an agent asks for the [`ServerList`]. A server repeats it if it serves the feed on the agent's
 /// connection.
 pub const FEED: HeaderName = HeaderName::from_static("x-spine-feed");

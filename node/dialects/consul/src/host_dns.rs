@@ -9,7 +9,7 @@ use spine_registry::registry::{Consistency, Credential};
 use crate::{
     call::{Call, HandlerResult},
     error::Failure,
-    host::DNS_PROFILE,
+    host::{DNS_PROFILE, HOST_ADDRESS},
     limits::HOST_DNS_BYTES_MAX,
     reply::Reply,
     routes::{Route, route_table},
@@ -29,6 +29,8 @@ pub(crate) static ROUTES: &[Route] = route_table! {
 pub struct HostQuestion {
     /// Node of the host.
     pub host: NodeName,
+    /// Its address. Empty for an agent of release 0.7.0.
+    pub address: String,
     /// Credential with which the host's programs read.
     pub credential: Option<Credential>,
     /// True if the agent sends the answer in a datagram, which limits its size.
@@ -51,7 +53,9 @@ async fn answer(call: Call) -> HandlerResult {
         return Err(Failure::BodyTooLarge { size, limit });
     }
     let credential = call.context(Consistency::Stale).credential;
-    let question = HostQuestion { host, credential, is_datagram, message: call.body.clone() };
+    let address =
+        call.headers.get(HOST_ADDRESS).and_then(|it| it.to_str().ok()).unwrap_or_default().to_owned();
+    let question = HostQuestion { host, address, credential, is_datagram, message: call.body.clone() };
     let answer = call.settings().host.answer_dns(question);
     let answer = answer.ok_or_else(|| unsupported::error("DNS in a program that embeds this API"))?;
     let answer = answer.await.ok_or_else(|| Failure::bad_request("The body is not a DNS question"))?;

@@ -1,15 +1,18 @@
 //! Aliases and targets of SRV records: hosts of which the registry only knows another name.
 
+use std::mem::take;
+
 use hickory_proto::{
     op::{Message, MessageType, OpCode, Query},
     rr::{Name, RData, Record, RecordType},
 };
 
 use super::{
+    Transport,
     encode::{self, Limits},
     lookup::{Found, Item},
 };
-use crate::limits::{DNS_ALIASES_MAX, DNS_PLAIN_ANSWERS_MAX};
+use crate::limits::{DNS_ALIASES_MAX, DNS_PLAIN_ANSWERS_MAX, DNS_TARGETS_MAX};
 
 /// Answer that lacks the address behind an alias, or the addresses of the targets of SRV records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,37 @@ impl Unresolved {
         let wanted = if is_additional { RecordType::A } else { wanted };
         let hosts = hosts.into_iter().map(|host| (host.clone(), question(host, wanted))).collect();
         Self { hosts, is_additional, response, found, limits }
+    }
+
+    /// Reads the response of another server to a request. `None` unless it lacks an address whose question is one that
+    /// `may_ask` allows.
+    pub fn of_response(
+        request: &[u8],
+        response: &[u8],
+        transport: Transport,
+        may_ask: impl Fn(&[u8]) -> bool,
+    ) -> Option<Self> {
+        let mut response = Message::from_vec(response).ok()?;
+        let wanted = response.queries.first()?.query_type();
+        let mut found = Found {
+            exists: true,
+            items: take(&mut response.answers).into_iter().map(Item::from).collect(),
+            is_cut: take(&mut response.metadata.truncation),
+            ..Found::default()
+        };
+        let mut target = None;
+        for record in take(&mut response.additionals) {
+            // A record with another name continues an alias of the target before it.
+            if found.items.iter().any(|item| item.target() == Some(&record.name)) {
+                target = Some(record.name.clone());
+            }
+            found.add_to_target(target.as_ref()?, [record].into_iter());
+        }
+        let mut hosts = found.alias(wanted).map_or_else(|| found.bare_targets(), |alias| vec![alias.clone()]);
+        hosts.retain(|host| may_ask(&question(host.clone(), RecordType::A)));
+        hosts.truncate(DNS_TARGETS_MAX);
+        let limits = Limits::of(&Message::from_vec(request).ok()?, transport, false);
+        (!hosts.is_empty()).then(|| Self::new(hosts, wanted, response, found, limits))
     }
 
     /// First of the [`questions`](Self::questions).

@@ -79,12 +79,19 @@ impl<'a> ServiceQuestion<'a> {
 
     /// Answers with the instances in the order that a number determines. `None` if a server would look further:
     /// for the address behind a host name, or with its own credential.
-    pub fn answer(self, copy: CopiedService<'_>, host: &NodeName, order: u64) -> Option<Vec<u8>> {
+    pub fn answer(
+        self,
+        copy: CopiedService<'_>,
+        host: &NodeName,
+        address: &str,
+        order: u64,
+    ) -> Option<Vec<u8>> {
         let lookup = Lookup {
             view: &copy,
             settings: self.settings,
             datacenter: &self.settings.datacenter,
             agent: host,
+            caller: address,
             domain: self.domain,
             name: self.name,
             wanted: self.wanted,

@@ -84,6 +84,8 @@ pub enum Transport {
 pub struct AskingHost {
     /// Its node, for which `_agent` stands in a prepared query.
     pub node: NodeName,
+    /// Its address, if known. It gets no instances on the loopback interfaces of other machines.
+    pub address: String,
     /// Credential with which the registry is read first. If it finds nothing, [`Settings::credential`] is
     /// used.
     pub credential: Option<Credential>,
@@ -307,6 +309,7 @@ impl Dns {
             settings: &self.settings,
             datacenter: question.link.as_ref().unwrap_or(&self.settings.datacenter),
             agent: host.map_or(&self.node, |host| &host.node),
+            caller: host.map_or("", |host| &host.address),
             domain: question.domain.clone(),
             name: question.name.clone(),
             wanted,

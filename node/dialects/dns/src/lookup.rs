@@ -8,6 +8,7 @@ use spine_core::{
     NodeName, NodeServices, Service, ServiceName, ShuffledInstances, ShuffledPage, Ttl, member::MemberStatus,
 };
 use spine_registry::{
+    reach::is_out_of_reach,
     registry::Error,
     shares::{self, VersionShares},
     view::View,
@@ -29,6 +30,8 @@ pub(super) struct Lookup<'a, S = View> {
     pub(super) datacenter: &'a str,
     /// Node of the asking host, or else of this server.
     pub(super) agent: &'a NodeName,
+    /// Address of the asking host. Empty if no agent asks.
+    pub(super) caller: &'a str,
     /// Domain of the question, in which the names of the answer are.
     pub(super) domain: Name,
     /// Name in the question.
@@ -100,7 +103,7 @@ pub(super) struct Item {
 
 impl Item {
     /// Host of an SRV record.
-    fn target(&self) -> Option<&Name> {
+    pub(super) fn target(&self) -> Option<&Name> {
         match &self.answer.data {
             RData::SRV(place) => Some(&place.target),
             _ => None,
@@ -302,7 +305,7 @@ impl<S: Instances> Lookup<'_, S> {
         shares: Option<&VersionShares>,
         ttl: Duration,
     ) {
-        for endpoint in endpoints {
+        for endpoint in endpoints.filter(|endpoint| !is_out_of_reach(endpoint, self.caller)) {
             let is_reserve = shares.is_some_and(|shares| {
                 endpoint.weight() == 0 || shares.is_zero_for(shares::labels(&endpoint.instance.service))
             });

@@ -156,7 +156,7 @@ impl Script {
             return Ok(shown(&self.dns.answer(&message, transport)));
         };
         let credential = args.take_key("token").map(|token| Credential::Secret(token.into()));
-        let host = AskingHost { node: NodeName::parse(host)?, credential };
+        let host = AskingHost { node: NodeName::parse(host)?, address: String::new(), credential };
         Ok(shown(&self.runtime.block_on(self.dns.clone().answer_host(&message, transport, host))))
     }
 
@@ -363,7 +363,8 @@ impl Script {
 
     /// Data of the records that a host gets in a datagram, in their order.
     fn records(&self, name: &str, kind: RecordType, host: &str) -> Vec<String> {
-        let host = AskingHost { node: NodeName::parse(host).unwrap(), credential: None };
+        let host =
+            AskingHost { node: NodeName::parse(host).unwrap(), address: String::new(), credential: None };
         let message = request(name, kind).to_vec().unwrap();
         let reply = self.runtime.block_on(self.dns.clone().answer_host(&message, Transport::Udp, host));
         let Reply::Answer(answer) = reply else { panic!("{reply:?}") };

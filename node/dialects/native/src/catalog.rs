@@ -9,11 +9,11 @@ use spine_proto::{
     v1::{self, catalog_server::Catalog},
     version::will_do,
 };
-use spine_registry::{Context, Error, Read, shares};
+use spine_registry::{Context, Error, Read, reach::is_out_of_reach, shares};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, consistency, decode, encode,
+    Api, HOST_ADDRESS, consistency, decode, encode,
     filter::{ENDPOINTS, INSTANCES, NODES, SERVICES},
     page, warning,
 };
@@ -152,6 +152,8 @@ impl Catalog for Api {
         &self,
         request: Request<v1::ResolveRequest>,
     ) -> Result<Response<v1::ResolveResponse>, Status> {
+        let caller = request.metadata().get(HOST_ADDRESS).and_then(|it| it.to_str().ok());
+        let caller = caller.unwrap_or_default().to_owned();
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let service = decode::service_name(&request.service)?;
@@ -168,6 +170,7 @@ impl Catalog for Api {
             &filter,
             ENDPOINTS,
             move |mut found, filter, header| {
+                found.retain(|endpoint| !is_out_of_reach(endpoint, &caller));
                 found.retain(|endpoint| matches(endpoint, &version, &tags) && filter.keeps(endpoint));
                 let registered = u32::try_from(found.len()).unwrap_or(u32::MAX);
                 let worst = if include_warning { Health::Warning } else { Health::Passing };

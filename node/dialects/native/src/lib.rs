@@ -82,6 +82,8 @@ pub use self::{
 /// Metadata key with the node of a host. Its agent adds it to every response, and to the calls in which `_agent` may
 /// stand for that node.
 pub const HOST: &str = "spine-host";
+/// Metadata key with the address of that host. Its agent adds it to every response, and to each `Resolve`.
+pub const HOST_ADDRESS: &str = "spine-host-address";
 
 /// Functions of the server process that the native API needs: those that concern the process and its machine,
 /// not the registry.

@@ -16,15 +16,12 @@ use std::{
 
 use futures::future::join_all;
 use spine_consul::{HostQuestion, ServerTokens, host::DnsProfile};
-use spine_dns::{
-    Allowance, AskingHost, Dns, Reply, Transport, Unresolved,
-    limits::{DNS_RECURSIONS_MAX, DNS_TARGET_TIME_MAX},
-};
+use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport, limits::DNS_RECURSIONS_MAX};
 use spine_registry::{Registry, registry::Credential};
 use spine_replica::{World, world::net::Listener};
 use tokio::{
     sync::{Semaphore, watch},
-    time::{Instant, timeout},
+    time::Instant,
 };
 
 pub use self::{
@@ -165,12 +162,14 @@ impl Parts {
 
     /// Answers a message that the agent of a host passes on. `None` if it is no question.
     pub(super) async fn answer_host(self: Arc<Self>, question: HostQuestion) -> Option<Vec<u8>> {
-        let HostQuestion { host, credential, is_datagram, message } = question;
+        let HostQuestion { host, address, credential, is_datagram, message } = question;
         let transport = if is_datagram { Transport::Udp } else { Transport::Tcp };
         let began = self.metrics.now();
         let reply = match self.dns.get() {
             Some(dns) => {
-                dns.clone().answer_host(&message, transport, AskingHost { node: host, credential }).await
+                dns.clone()
+                    .answer_host(&message, transport, AskingHost { node: host, address, credential })
+                    .await
             }
             None => spine_dns::unavailable(&message),
         };
@@ -202,7 +201,9 @@ impl Parts {
                 Some(answer) => Reply::Answer(answer),
                 None => spine_dns::unavailable(message),
             },
-            Reply::Resolve(unresolved) => Reply::Answer(self.resolve(*unresolved, transport).await),
+            Reply::Resolve(unresolved) => {
+                Reply::Answer(self.recursors.complete(*unresolved, transport, &self.recursions).await)
+            }
             Reply::Answer(_) | Reply::Silence => reply,
         }
     }
@@ -211,23 +212,6 @@ impl Parts {
     async fn recurse(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let _place = self.recursions.try_acquire().ok()?;
         self.recursors.ask(question, transport).await
-    }
-
-    /// Completes an answer with the addresses that recursors know.
-    async fn resolve(&self, unresolved: Unresolved, transport: Transport) -> Vec<u8> {
-        let mut asking = Vec::new();
-        for question in unresolved.questions() {
-            asking.push(async {
-                let answer = self.recurse(question, transport);
-                if unresolved.is_additional() {
-                    timeout(DNS_TARGET_TIME_MAX, answer).await.ok()?
-                } else {
-                    answer.await
-                }
-            });
-        }
-        let resolved = join_all(asking).await;
-        unresolved.answer_all(resolved.iter().map(Option::as_deref))
     }
 
     /// Counts an answer.

@@ -6,15 +6,16 @@ use std::{
     sync::Arc,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use spine_dns::{
-    Transport,
-    limits::{DNS_NEXT_RECURSOR_AFTER, DNS_RECURSION_TIME_MAX},
+    Transport, Unresolved,
+    limits::{DNS_NEXT_RECURSOR_AFTER, DNS_RECURSION_TIME_MAX, DNS_TARGET_TIME_MAX},
 };
 use spine_net::{Net, OpenFiles};
 use spine_replica::world::rng::Rng;
 use tokio::{
     net::UdpSocket,
+    sync::Semaphore,
     time::{sleep, timeout},
 };
 
@@ -38,6 +39,29 @@ impl DnsForwarder {
     /// Creates a client. It connects to nothing yet.
     pub fn new(servers: Vec<HostPort>, net: Arc<dyn Net>, rng: Arc<dyn Rng>) -> Self {
         Self { servers, net, rng }
+    }
+
+    /// Completes an answer with the addresses that these servers know. Each question needs one of the `permits`.
+    pub async fn complete(
+        &self,
+        unresolved: Unresolved,
+        transport: Transport,
+        permits: &Semaphore,
+    ) -> Vec<u8> {
+        let mut asking = Vec::new();
+        for question in unresolved.questions() {
+            asking.push(async {
+                let _permit = permits.try_acquire().ok()?;
+                let answer = self.ask(question, transport);
+                if unresolved.is_additional() {
+                    timeout(DNS_TARGET_TIME_MAX, answer).await.ok()?
+                } else {
+                    answer.await
+                }
+            });
+        }
+        let resolved = join_all(asking).await;
+        unresolved.answer_all(resolved.iter().map(Option::as_deref))
     }
 
     /// Passes a question on, and returns the first answer that is neither `SERVFAIL` nor `REFUSED`, or else the last
