@@ -7,7 +7,10 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
+use spine_consul::{
+    host::HAS_SESSION,
+    offer::{CheckOffer, HostWrite, ServiceOffer},
+};
 use spine_core::{CheckId, CheckKind, Status};
 use tokio::time::{Instant, timeout};
 
@@ -19,6 +22,7 @@ use super::{
     reports::CheckResult,
     servers::{Answer, NoAnswer, ServerRequest, Verdict},
     statements::Inquiry,
+    store::Stored,
     tokens::{Token, TokenHash},
 };
 use crate::limits::AGENT_STORE_BYTES_MAX;
@@ -130,7 +134,9 @@ impl Host {
             return Err(refusal.into());
         }
         // A host that is refused for another reason may only wait for the end of its lease at an earlier address.
-        if may_defer && (!presence.is_registered() || !self.servers.may_have_leader()) {
+        let is_cut_off = !presence.is_registered() || !self.servers.may_have_leader();
+        // A report for a session fails if it is deferred, so it waits for an election instead.
+        if may_defer && is_cut_off && !self.keeps_session(&write) {
             return self.defer(&write, &source).await;
         }
         if let Presence::Refused { status, reason } = presence
@@ -167,6 +173,13 @@ impl Host {
                     source = stored.offers.amending(&service.service.id, source);
                 }
                 self.record(&write, &source, began);
+                if let HostWrite::Report { check, .. } = &write {
+                    self.record_session(
+                        &self.reported_check(check),
+                        answer.headers.contains_key(HAS_SESSION),
+                    )
+                    .await;
+                }
                 // A registration holds without the store. A removal would be undone at the next start.
                 if !is_removal(&write) {
                     let _ = self.store.flush().await;
@@ -315,11 +328,36 @@ impl Host {
             self.servers.copies.table().record_deferred(Instant::now());
         }
         match self.store.flush().await {
+            // It is still sent, and may be in time. But the holder of a lock must not count on that.
+            Ok(()) if self.keeps_session(write) => Err(WriteError::unknown(
+                "no server has this report, and a session depends on its check".to_owned(),
+            )),
             Ok(()) => Ok(Written::Deferred),
             Err(error) => Err(WriteError::unknown(format!(
                 "no server answers, and the agent can't write its store: {error}"
             ))),
         }
+    }
+
+    /// True for a report to a check on which a session depends.
+    pub(super) fn keeps_session(&self, write: &HostWrite) -> bool {
+        let HostWrite::Report { check, .. } = write else { return false };
+        self.store.get().session_checks.contains(&self.reported_check(check))
+    }
+
+    /// Records whether a session depends on a check, and forgets the checks that are gone.
+    pub(super) async fn record_session(&self, check: &CheckId, has_session: bool) {
+        // A change copies the store.
+        if self.store.get().session_checks.contains(check) == has_session {
+            return;
+        }
+        let catalog = self.known_catalog();
+        self.store.change(|Stored { offers, session_checks, .. }| {
+            session_checks.retain(|id| id != check && offers.check(id, &catalog).is_some());
+            session_checks.extend(has_session.then(|| check.clone()));
+        });
+        // A failure is logged.
+        let _ = self.store.flush().await;
     }
 
     fn repeats_known_status(&self, write: &HostWrite) -> bool {

@@ -4,7 +4,7 @@
 //! - Clients that wait for the same change share one request to a server.
 //! - A long response passes in pieces, to one client, and isn't kept.
 //! - While no server can be reached, or there is no leader, reads get the last list or response, with its age and
-//!   with the host's own changes. One that shows a lock is repeated only for `?stale`.
+//!   with the host's own changes. A key is repeated only for `?stale`.
 //! - Changes of the host's services go through `programs`. Only a server answers other writes. If its
 //!   response is lost, the client is told that the outcome is unknown.
 //! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and
@@ -22,7 +22,7 @@ use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use spine_consul::{
     AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE, classify,
-    host::{ERROR_CODE, HOST_ADDRESS, RIGHTS},
+    host::{ERROR_CODE, HAS_SESSION, HOST_ADDRESS, RIGHTS, session_checks},
     instances::listed_service,
     offer::{self, HostWrite},
 };
@@ -48,11 +48,12 @@ use super::{
 };
 use crate::limits::AGENT_REQUEST_BYTES_MAX;
 
-/// Headers of one connection, which aren't passed on. The body's length is set anew. The first two are between
+/// Headers of one connection, which aren't passed on. The body's length is set anew. The first three are between
 /// the agent and a server: a client must not choose the question about rights.
-const OF_CONNECTION: [HeaderName; 10] = [
+const OF_CONNECTION: [HeaderName; 11] = [
     RIGHTS,
     ERROR_CODE,
+    HAS_SESSION,
     header::CONNECTION,
     header::TRANSFER_ENCODING,
     header::CONTENT_LENGTH,
@@ -176,15 +177,12 @@ impl Proxy {
             self.host.await_presence().await;
         }
         let outcome = self.host.pass(&request).await;
-        let is_done = |reply: &Reply| {
-            reply.status().is_success()
-                && !matches!(reply, Reply::Whole(answer) if answer.body.starts_with(b"false"))
-        };
-        let question = Read::of(&parts.uri, &parts.headers).question;
-        let acquired = outcome.as_ref().is_ok_and(is_done).then(|| question.acquired_keys(&request.body));
-        for key in acquired.into_iter().flatten() {
-            // An earlier response would tell the holder that its lock is free.
-            self.host.memory.forget(|kept| kept.shows_key(&key));
+        if parts.uri.path() == "/v1/session/create"
+            && outcome.as_ref().is_ok_and(|it| it.status().is_success())
+        {
+            for check in session_checks(&request.body) {
+                self.host.record_session(&check, true).await;
+            }
         }
         passed_on(outcome)
     }

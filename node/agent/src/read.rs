@@ -4,19 +4,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use spine_consul::{
     AtAgent, Classified, ResponseSize, classify,
-    host::LOCKED,
     limits::{WAIT_DEFAULT, WAIT_MAX},
 };
 use spine_registry::link::DOWN_AFTER;
 
 use super::{
     host::ANSWER_TIME,
-    kept::{age_of, index_of},
+    kept::age_of,
     servers::{Answer, Lane, ServerRequest},
     tokens::{Token, TokenHash},
 };
@@ -54,30 +53,9 @@ impl Question {
         classify(&Method::GET, self.path())
     }
 
-    /// Keys that a write with this target and body locks.
-    pub(super) fn acquired_keys(&self, body: &[u8]) -> Vec<Vec<u8>> {
-        if self.path() != "/v1/txn" {
-            return Vec::from_iter(self.values("acquire").next().and_then(|_| self.key()));
-        }
-        let operations: Vec<serde_json::Value> = serde_json::from_slice(body).unwrap_or_default();
-        let locks = operations.iter().map(|operation| &operation["KV"]).filter(|kv| kv["Verb"] == "lock");
-        locks.filter_map(|kv| Some(kv["Key"].as_str()?.into())).collect()
-    }
-
-    /// True if the response has this key, once that exists.
-    pub(super) fn shows_key(&self, key: &[u8]) -> bool {
-        self.key().is_some_and(|own| if self.lists_keys() { key.starts_with(&own) } else { key == own })
-    }
-
     /// True if a read of a key means all keys with that prefix.
     pub(super) fn lists_keys(&self) -> bool {
         self.values("recurse").chain(self.values("keys")).next().is_some()
-    }
-
-    /// Decoded key or prefix in the path.
-    fn key(&self) -> Option<Vec<u8>> {
-        let Classified { class, rest, .. } = self.route();
-        (class.size == ResponseSize::Keys).then(|| percent_decode_str(rest).collect())
     }
 
     /// Decoded values of a parameter.
@@ -102,8 +80,8 @@ pub(super) struct Read {
     pub(super) wait: Option<Duration>,
     /// True if an older response may be used while no server can be reached.
     pub(super) may_be_old: bool,
-    /// True if the client asks for a response of any age, so that it may show a lock.
-    accepts_old_locks: bool,
+    /// True if the client asks for `?stale`.
+    is_stale: bool,
     /// Greatest age of a response that the client accepts.
     age_max: Option<Duration>,
 }
@@ -134,7 +112,7 @@ impl Read {
             seen,
             wait: waits.then(|| asked.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX)),
             may_be_old: is_kept && value("consistent").is_none(),
-            accepts_old_locks: value("stale").is_some() && value("max_stale").is_none(),
+            is_stale: value("stale").is_some(),
             // As at a server, 0 without `?stale` is no bound.
             age_max: value("max_stale")
                 .and_then(duration)
@@ -142,20 +120,14 @@ impl Read {
         }
     }
 
-    /// True if a kept response may answer this read. One that shows a lock may not: its holder would go on, or
-    /// begin again, after the cluster has given the lock to another.
+    /// True if a kept response may answer this read. A key may have been replaced, and a session may have ended, so
+    /// they need `?stale`.
     pub(super) fn may_repeat(&self, kept: &Answer) -> bool {
-        if self.age_max.is_some_and(|limit| age_of(&kept.headers) > limit) {
-            false
-        } else if self.accepts_old_locks {
-            true
-        } else if self.question.key().is_some() {
-            // A client that has seen something newer may be watching a lock.
-            index_of(&kept.headers).is_some_and(|index| index >= self.seen) && !may_show_lock(kept)
-        } else {
-            // A prepared query may be tied to a session.
-            self.question.route().route != "/v1/query/" || sessions_in(kept).is_none_or(|count| count == 0)
-        }
+        let Classified { class, route, .. } = self.question.route();
+        // A prepared query may be tied to a session.
+        let shows_session = || route == "/v1/query/" && sessions_in(kept).is_some_and(|count| count > 0);
+        self.age_max.is_none_or(|limit| age_of(&kept.headers) <= limit)
+            && (self.is_stale || class.size != ResponseSize::Keys && !shows_session())
     }
 
     /// True if equal reads may share one request. A read that doesn't wait may follow a write, whose result a
@@ -215,12 +187,6 @@ impl Read {
         let confirmation = if may_be_of_link && has("consistent") { DOWN_AFTER } else { Duration::ZERO };
         ANSWER_TIME + confirmation + self.wait.map_or(Duration::ZERO, |wait| wait + wait / 16)
     }
-}
-
-/// False if no key of a response is locked.
-fn may_show_lock(keys: &Answer) -> bool {
-    keys.status != StatusCode::NOT_FOUND
-        && keys.headers.get(LOCKED).is_none_or(|is_locked| is_locked != "false")
 }
 
 /// Number of rows that name a session. `None` if the response is no list of rows.
@@ -313,42 +279,24 @@ mod tests {
     }
 
     #[test]
-    fn only_responses_that_are_known_to_show_no_lock_are_repeated() {
-        let (json, locked) = ("application/json", r#"[{"Key": "a"}, {"Key": "b", "Session": "5e"}]"#);
-        for (target, kind, body, is_repeated) in [
-            ("/v1/kv/?recurse", json, r#"[{"Key": "Session"}]"#, true),
-            ("/v1/kv/?recurse&index=7", json, r#"[{"Key": "a"}]"#, true),
-            ("/v1/kv/?recurse&index=8", json, r#"[{"Key": "a"}]"#, false),
-            ("/v1/kv/?recurse", json, locked, false),
-            ("/hex/v1/kv/?recurse", json, locked, false),
-            ("/v1/kv/?recurse&stale", json, locked, true),
-            ("/v1/kv/?recurse&stale&max_stale=1s", json, locked, false),
-            ("/v1/kv/?keys", json, r#"["a"]"#, false),
-            ("/v1/kv/a?raw", "text/plain", "[]", false),
-            ("/v1/query", json, r#"[{"Session": ""}]"#, true),
-            ("/v1/query", json, r#"[{"Session": "5e"}]"#, false),
-            ("/v1/query/a/execute", json, r#"{"Nodes": []}"#, true),
+    fn keys_and_sessions_are_repeated_only_for_a_stale_read() {
+        for (target, body, is_repeated) in [
+            ("/v1/kv/a", r#"[{"Key": "a"}]"#, false),
+            ("/hex/v1/kv/?recurse", r#"[{"Key": "a"}]"#, false),
+            ("/v1/kv/?keys", r#"["a"]"#, false),
+            ("/v1/kv/a?max_stale=1m", r#"[{"Key": "a"}]"#, false),
+            ("/v1/kv/a?stale", r#"[{"Key": "a", "Session": "5e"}]"#, true),
+            ("/v1/kv/a?stale&max_stale=1m", r#"[{"Key": "a"}]"#, true),
+            ("/v1/query", r#"[{"Session": ""}]"#, true),
+            ("/v1/query", r#"[{"Session": "5e"}]"#, false),
+            ("/v1/query/a/execute", r#"{"Nodes": []}"#, true),
         ] {
-            let headers =
-                [(crate::kept::INDEX, 7.into()), (header::CONTENT_TYPE, HeaderValue::from_static(kind))];
-            let mut headers = HeaderMap::from_iter(headers);
-            // The other responses lack the header, and so may show a lock.
-            if target.contains("?recurse") {
-                headers
-                    .insert(LOCKED, HeaderValue::from_static(if body == locked { "true" } else { "false" }));
-            }
-            let kept = Answer { status: StatusCode::OK, headers, body: body.into() };
+            let headers = HeaderMap::from_iter([
+                (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
+                (http::HeaderName::from_static("x-consul-lastcontact"), 0.into()),
+            ]);
+            let kept = Answer { status: http::StatusCode::OK, headers, body: body.into() };
             assert_eq!(read(target).may_repeat(&kept), is_repeated, "{target} {body}");
-        }
-    }
-
-    #[test]
-    fn a_lock_is_found_at_both_mounts_of_the_keys() {
-        for taken in ["/v1/kv/a%2Fb?acquire=5e", "/hex/v1/kv/a/b?acquire=5e"] {
-            assert_eq!(read(taken).question.acquired_keys(b""), [b"a/b"], "{taken}");
-        }
-        for shown in ["/v1/kv/a/b", "/hex/v1/kv/a/b", "/hex/v1/kv/a?recurse", "/v1/kv?keys"] {
-            assert!(read(shown).question.shows_key(b"a/b"), "{shown}");
         }
     }
 

@@ -199,7 +199,8 @@ impl Host {
     ) -> bool {
         match (write, row) {
             (HostWrite::Report { status, .. }, HostRowId::Check(id)) => {
-                self.known_catalog().checks.get(id).is_some_and(|row| row.status == *status)
+                !self.keeps_session(write)
+                    && self.known_catalog().checks.get(id).is_some_and(|row| row.status == *status)
             }
             (HostWrite::Service { service, checks, .. }, HostRowId::Instance(id)) => {
                 let offers = &self.store.get().offers;

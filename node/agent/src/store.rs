@@ -1,6 +1,7 @@
 //! The host's offers on its disk, with the tokens that registered them.
 
 use std::{
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::{
@@ -10,6 +11,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use spine_core::CheckId;
 use tokio::sync::{Mutex, watch};
 
 use super::{
@@ -25,6 +27,9 @@ const FILE: &str = "offers.json";
 pub(super) struct Stored {
     pub(super) offers: Offers,
     pub(super) rights: KnownRights,
+    /// Checks on which a session depends, as far as the agent knows.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) session_checks: BTreeSet<CheckId>,
 }
 
 /// The file names its format, so that a release refuses one that it doesn't know.
@@ -50,7 +55,7 @@ impl Store {
         let path = directory.join(FILE);
         let content = match disk::read(&path) {
             Ok(Some(Format::First(mut content))) => {
-                let Stored { offers, rights } = Arc::make_mut(&mut content);
+                let Stored { offers, rights, .. } = Arc::make_mut(&mut content);
                 rights.keep_proven(offers);
                 content
             }

@@ -105,7 +105,7 @@ pub(crate) async fn resolve(agent: &Agent, question: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_is_repeated_only_for_a_stale_read_and_its_watchers_fail() {
+async fn a_key_is_repeated_only_for_a_stale_read_and_its_watchers_fail() {
     let site = Site::start().await;
     let agent = site.agent("30s").await;
     let local = agent.http.unwrap();
@@ -135,32 +135,41 @@ async fn a_lock_is_repeated_only_for_a_stale_read_and_its_watchers_fail() {
     let reads = locked.iter().chain(&plain).zip(&fresh).map(async |(read, fresh)| {
         let (old, stale) = (get(local, &path(read)).await, get(local, &path(&format!("{read}&stale"))).await);
         assert_eq!((stale.status, &stale.body), (fresh.status, &fresh.body), "{read}");
-        if plain.contains(read) {
-            assert_eq!((old.status, &old.body), (fresh.status, &fresh.body), "{read}");
-        } else {
-            assert_eq!([old.status, get(local, &after(&path(read), fresh)).await.status], [500; 2], "{read}");
-        }
+        assert_eq!(old.status, 500, "{read}");
     });
     futures::future::join_all(reads).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_the_host_has_acquired_is_not_shown_as_free() {
+async fn a_report_fails_if_a_session_depends_on_its_check() {
     let site = Site::start().await;
-    let agent = site.agent("30s").await;
+    let (agent, server) = (site.agent("30s").await, http(&site.server));
     let local = agent.http.unwrap();
-    let session = ask(local, "PUT /v1/session/create", "{}").await.json();
-    let reads = ["/v1/kv/pg/leader", "/v1/kv/pg/?recurse", "/v1/kv/job", "/v1/kv/pg"];
-    for read in reads {
-        assert_eq!(get(local, read).await.status, 404);
+    let ids = ["of-agent", "of-server", "ended", "plain"];
+    for id in ids {
+        put(local, REGISTER, &json!({"Name": id, "Check": {"TTL": "1h", "Status": "passing"}}).to_string())
+            .await;
     }
-    put(local, &format!("/v1/kv/pg/leader?acquire={}", session["ID"].as_str().unwrap()), "db1").await;
-    let lock = json!([{"KV": {"Verb": "lock", "Key": "job", "Value": "MQ==", "Session": session["ID"]}}]);
-    put(local, "/v1/txn", &lock.to_string()).await;
+    let create = async |at, id: &str| {
+        let body = json!({"Node": "db1", "ServiceChecks": [{"ID": format!("service:{id}")}]}).to_string();
+        ask(at, "PUT /v1/session/create", &body).await.json()["ID"].as_str().unwrap().to_owned()
+    };
+    create(server, "of-server").await;
+    put(local, &format!("/v1/session/destroy/{}", create(local, "ended").await), "").await;
+    for id in ids {
+        put(local, &format!("/v1/agent/check/pass/service:{id}"), "").await;
+    }
+    create(local, "of-agent").await;
 
     site.is_cut.send_replace(true);
-    let statuses = futures::future::join_all(reads.map(async |read| get(local, read).await.status)).await;
-    assert_eq!(statuses, [500, 500, 500, 404]);
+    let statuses = async |local| {
+        let pass = async |id| ask(local, &format!("PUT /v1/agent/check/pass/service:{id}"), "").await.status;
+        futures::future::join_all(ids.map(pass)).await
+    };
+    assert_eq!(statuses(local).await, [500, 500, 200, 200]);
+    agent.stop().await;
+    let agent = site.agent("30s").await;
+    assert_eq!(statuses(agent.http.unwrap()).await, [500, 500, 200, 200]);
 }
 
 /// Reads, each with its instances before and after `a` has become a replica and `b` was removed.

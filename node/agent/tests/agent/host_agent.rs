@@ -115,14 +115,14 @@ async fn lookups_go_on_while_no_server_can_be_reached() {
     let old = ask(local, &format!("GET {PASSING}"), "").await;
     assert_eq!((old.status, &old.body), (200, &fresh.body));
     assert!(old.header("age").is_some() && old.header("x-cache") == Some("HIT"), "{}", old.head);
-    assert_eq!(ask(local, "GET /v1/kv/color?raw", "").await.body, "blue");
+    assert_eq!(ask(local, "GET /v1/kv/color?raw&stale", "").await.body, "blue");
     // A client that waits for news gets the old response after its time, and not before.
     let index = old.header("x-consul-index").unwrap();
     let began = tokio::time::Instant::now();
     let waited = ask(local, &format!("GET {PASSING}&index={index}&wait=1s"), "").await;
     assert!(waited.status == 200 && began.elapsed() >= Duration::from_secs(1));
     // Nobody but a server answers these.
-    for line in ["PUT /v1/kv/color", "GET /v1/kv/color?consistent", "GET /v1/session/list"] {
+    for line in ["PUT /v1/kv/color", "GET /v1/kv/color?raw", "GET /v1/session/list"] {
         let refused = ask(local, line, "red").await;
         assert_eq!(refused.status, 500, "{line}");
         assert!(refused.body.starts_with("No known Consul servers"), "{}", refused.body);

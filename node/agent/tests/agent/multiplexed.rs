@@ -175,7 +175,7 @@ async fn all_requests_share_one_connection_except_large_ones() {
 async fn a_connection_that_leads_nowhere_is_replaced_while_a_query_waits() {
     let (server, agent, _certificates) = server_and_agent().await;
     put(http(&server), "/v1/kv/a", "old").await;
-    let line = blocking(agent.http(), "/v1/kv/a").await;
+    let line = blocking(agent.http(), "/v1/kv/a").await + "&stale";
     let change = async {
         await_waiters(&server, 3).await;
         agent.wires.cut.notify_waiters();

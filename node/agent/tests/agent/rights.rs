@@ -65,7 +65,7 @@ async fn status(local: SocketAddr, token: &str, line: &str, body: &str) -> u16 {
 async fn use_web(local: SocketAddr, token: &str) -> [u16; 3] {
     [
         status(local, token, &format!("PUT {REGISTER}"), WEB).await,
-        status(local, token, "GET /v1/kv/motd", "").await,
+        status(local, token, "GET /v1/kv/motd?stale", "").await,
         status(local, token, "GET /v1/agent/services", "").await,
     ]
 }
@@ -109,7 +109,7 @@ async fn the_end_of_a_token_takes_all_however_the_agent_learns_of_it() {
     let brief = token(&site.server, &site.root, "brief", WEB_RULES, json!({"ExpirationTTL": "4s"})).await;
     assert_eq!(use_web(local, &brief).await, [200; 3]);
     site.server.stop().await.unwrap();
-    read_until(local, &format!("/v1/kv/motd?token={brief}"), |answer| answer.status == 500).await;
+    read_until(local, &format!("/v1/kv/motd?stale&token={brief}"), |answer| answer.status == 500).await;
     for (line, token) in ended.into_iter().chain([("expired", brief)]) {
         assert_eq!(use_web(local, &token).await, [500; 3], "{line}");
     }

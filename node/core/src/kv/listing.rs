@@ -48,11 +48,6 @@ impl KeyListing {
         self.listed_entries().next().is_none()
     }
 
-    /// True if a listed key is locked, or ends with a lease.
-    pub fn has_held_key(&self) -> bool {
-        self.listed_entries().any(|entry| entry.name == entry.first.key() && entry.first.head().is_held())
-    }
-
     /// Bytes of memory that it has besides the store.
     pub fn memory(&self) -> usize {
         self.listed.as_ref().map_or(0, VecDeque::capacity)

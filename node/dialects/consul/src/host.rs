@@ -4,7 +4,10 @@
 mod lost_address;
 mod timing;
 
-pub use crate::datacenter::{LINK_AGE, NO_COPY, NO_DATACENTER};
+pub use crate::{
+    datacenter::{LINK_AGE, NO_COPY, NO_DATACENTER},
+    session::session_checks,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -75,8 +78,8 @@ pub const MULTIPLEXED: &str = "spine-agent-h2";
 pub const FOLLOW: HeaderName = HeaderName::from_static("x-spine-follow");
 /// Longest time between two lines of that stream, unless one has announced another.
 pub const BEAT_INTERVAL: Duration = pace::BEAT_INTERVAL;
-/// Response header of a read of keys: `true` if one of them is locked or ends with a lease, else `false`.
-pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
+/// Response header of a report through an agent, if a session depends on its check.
+pub const HAS_SESSION: HeaderName = HeaderName::from_static("x-spine-has-session");
 /// Header in JSON. In a request it lists the [`Right`]s about which an agent asks, and in the response it is
 /// the server's [`Statement`].
 pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");

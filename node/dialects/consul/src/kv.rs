@@ -13,7 +13,6 @@ use super::{
     body::{self, HexBody},
     call::{Call, HandlerResult},
     error::Failure,
-    host::LOCKED,
     list::{Piece, Shape},
     reply::Reply,
     session,
@@ -37,15 +36,10 @@ pub(crate) async fn get(mut call: Call) -> HandlerResult {
     let query = GetKey(key.clone());
     let show = move |call: &Call, found: Option<Arc<KvRow>>| match found {
         None => Reply::empty(StatusCode::NOT_FOUND),
-        Some(row) if call.params.has("raw") => marked(raw(row.value.clone()), row.is_held()),
-        Some(row) => marked(call.json(&[KvWire::of(&key, &row, call.encoding)]), row.is_held()),
+        Some(row) if call.params.has("raw") => raw(row.value.clone()),
+        Some(row) => call.json(&[KvWire::of(&key, &row, call.encoding)]),
     };
     call.respond(query, show).await
-}
-
-/// Tells a host agent whether a response shows a lock. Raw values, names and leases don't say that.
-fn marked(reply: Reply, is_locked: bool) -> Reply {
-    reply.with(LOCKED, HeaderValue::from_static(if is_locked { "true" } else { "false" }))
 }
 
 /// Response with the raw value. The value may come from an untrusted client, so the headers keep browsers
@@ -86,14 +80,12 @@ fn list(
     mut listing: KeyListing,
     write: impl Fn(&Key, &KvRow, &mut Piece) + Send + 'static,
 ) -> Reply {
-    let is_locked = listing.has_held_key();
-    let reply = call.json_pieces(Shape::List, listing.memory(), move |piece| {
+    call.json_pieces(Shape::List, listing.memory(), move |piece| {
         listing.take_rows(|key, row| {
             write(key, row, piece);
             piece.has_room()
         })
-    });
-    marked(reply, is_locked)
+    })
 }
 
 /// Stores a value.

@@ -83,6 +83,15 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     Err(Failure::Session("no session ID is free: try again".into()))
 }
 
+/// Checks on which the session depends that a body of `session/create` asks for.
+pub fn session_checks(body: &[u8]) -> Vec<CheckId> {
+    let read = spine_model::Reader::LENIENT.read_json::<SessionBody>(body);
+    let body = read.map_or_default(|(body, _)| body);
+    let of_services = body.servicechecks.into_iter().map(|check| check.id);
+    let named = node_checks(body.nodechecks, body.checks).into_iter().chain(of_services);
+    named.filter(|id| id != NODE_CHECK).filter_map(|id| CheckId::parse(&id).ok()).collect()
+}
+
 /// Node that has the checks of a session. It is that of another server if their instance was first registered
 /// there.
 async fn node_of_checks(call: &Call, terms: &LeaseTerms) -> Result<Option<NodeName>, Failure> {

@@ -2,8 +2,8 @@
 
 use http::{HeaderName, HeaderValue, StatusCode};
 use spine_core::{
-    CheckId, CheckUpdate, CheckView, Command, Deregister, Endpoint, ExistingChecks, NodeChecks, Outcome,
-    Register, Registration, Status, Target, Ttl, UpdateSource,
+    AllLeases, CheckId, CheckUpdate, CheckView, Command, Deregister, Endpoint, ExistingChecks, LeaseTerms,
+    NodeChecks, NodeName, Outcome, Register, Registration, Status, Target, Ttl, UpdateSource,
 };
 use spine_model::{Reader, catalog::CheckBody};
 
@@ -13,6 +13,7 @@ use crate::{
     call::{Call, HandlerResult},
     error::Failure,
     filter::CHECK,
+    host::HAS_SESSION,
     list::Shape,
     reply::Reply,
     wire::CheckWire,
@@ -93,15 +94,27 @@ async fn report(call: &Call, status: Status, output: &str, source: UpdateSource)
     if is_clusters_check(&check) && call.host()?.is_some() {
         return Err(Failure::UnknownCheckId(check.to_string()));
     }
-    let update =
-        CheckUpdate { node: call.node()?, check, status, output: output.into(), source, scope: call.scope() };
-    let reply = Reply::empty(StatusCode::OK);
+    let node = call.node()?;
+    let mut reply = Reply::empty(StatusCode::OK);
+    if call.named_host()?.is_some() && has_session(call, &node, &check)? {
+        reply = reply.with(HAS_SESSION, HeaderValue::from_static("true"));
+    }
+    let update = CheckUpdate { node, check, status, output: output.into(), source, scope: call.scope() };
     match call.propose(Command::CheckUpdate(update)).await? {
         Outcome::CheckUpdated { created: true } => {
             Ok(reply.with(IMPLICIT_CHECK, HeaderValue::from_static("created")))
         }
         _ => Ok(reply),
     }
+}
+
+/// True if a session depends on the check that a report means. The id may be that of its instance.
+fn has_session(call: &Call, node: &NodeName, id: &CheckId) -> Result<bool, Failure> {
+    let query = AllLeases { node: Some(node.clone()), ..AllLeases::default() };
+    let sessions = call.unrestricted_view().ask(&query)?.value;
+    let mut checks =
+        sessions.iter().filter_map(|session| session.terms.as_ref()).flat_map(LeaseTerms::checks);
+    Ok(checks.any(|it| it.id == *id || it.id.as_str().strip_prefix("service:") == Some(id.as_str())))
 }
 
 fn check_id(call: &Call) -> Result<CheckId, Failure> {
