@@ -97,7 +97,10 @@ impl Measure {
             (Self::Missing, Event::RebootWithNewAddress)
             | (
                 Self::Dead | Self::DeadInsteadOfNone,
-                Event::ServerMachineDies | Event::HeartbeatsStop | Event::Restore,
+                Event::ServerMachineDies
+                | Event::HeartbeatsStop
+                | Event::Restore
+                | Event::HostReceivesNothing,
             ) => past_lease,
             (Self::Missing, Event::RollingRestart | Event::SlowClock) => Duration::ZERO,
             _ => WRONG_MAX,
@@ -240,6 +243,8 @@ fn costlier_repeat(first: &EventRecord, second: &EventRecord) -> Option<String> 
 fn failed_calls_max(event: Event, trial: Trial) -> u64 {
     match event {
         _ if is_outage(event) => 5 * time_without_lease(trial).as_secs(),
+        // The agent closes its connections, so no server watches its machine, and the lease decides.
+        Event::HostReceivesNothing => 20,
         // Until a silent host has left, a call to it waits for the caller's timeout of 2 s.
         _ if silences_hosts(event) => 8,
         // The same for the lease of the hosts that a restore brings back.
