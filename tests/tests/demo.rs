@@ -36,9 +36,9 @@ const SOON: Duration = Duration::from_mins(1);
 /// Time limit for a command. Most of it is the start of a Python program.
 const CARRIED_OUT_WITHIN: Duration = Duration::from_mins(3);
 
-/// Time after which a kiosk has repeated its registration. The second one is due 6 s after its start. From
+/// Time after which a kiosk has repeated its registration. The third repeat is due 9 s after its start. From
 /// then on, the registry notices when the kiosk stops repeating it.
-const KNOWN_TO_REPEAT: Duration = Duration::from_secs(12);
+const KNOWN_TO_REPEAT: Duration = Duration::from_secs(15);
 
 /// Time limit for the removal of a kiosk that was killed. `spine dev` waits 30 s for the next registration,
 /// and longer on a machine that doesn't let it run, because its clock stops meanwhile.

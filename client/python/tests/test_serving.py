@@ -127,13 +127,13 @@ def test_a_repeat_under_way_does_not_bring_back_what_left(
     assert registry.services == {}
 
 
-def test_repeats_itself_soon_twice_and_then_now_and_then() -> None:
-    """The first two repeats follow sooner than the later ones."""
+def test_repeats_itself_soon_three_times_and_then_now_and_then() -> None:
+    """The first three repeats follow sooner than the later ones."""
     rhythm, pauses = Rhythm(), []
     for _ in range(4):
         pauses.append(rhythm.pause)
         rhythm.repeated()
-    assert pauses == [3.0, 3.0, 10.0, 10.0]
+    assert pauses == [3.0, 3.0, 3.0, 10.0]
     rhythm.failed()
     assert rhythm.pause == 1.0
     rhythm.repeated()

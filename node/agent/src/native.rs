@@ -166,7 +166,7 @@ impl Call {
         let (row, write) = match target {
             Target::Instance(id) => (Row::Service(id.clone()), HostWrite::RemoveService(id)),
             Target::Check(id) => (Row::Check(id.clone()), HostWrite::RemoveCheck(id)),
-            Target::Node => return Ok(None),
+            Target::Node | Target::LapsedInstance(_) => return Ok(None),
         };
         let offers = &self.host.store.get().offers;
         // A repeated call must not go on to an instance of the same id on a server's node.

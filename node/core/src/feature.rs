@@ -21,6 +21,8 @@ pub enum Feature {
     ServerMachinesAreHosts,
     /// Repeated registrations are a heartbeat only at even gaps, and an instance outlasts them while its port is open.
     InferredHeartbeats,
+    /// A registration that replaces checks keeps the one for a lost address.
+    LostAddressesOutlastRegistrations,
 }
 
 impl Feature {
@@ -36,7 +38,8 @@ impl Feature {
             | Self::RestoredHostsAreNotHeld
             | Self::LostLocksOfSilentHosts
             | Self::ServerMachinesAreHosts
-            | Self::InferredHeartbeats => 11,
+            | Self::InferredHeartbeats
+            | Self::LostAddressesOutlastRegistrations => 11,
         }
     }
 }

@@ -212,6 +212,14 @@ impl CheckId {
     pub const NODE_MAINTENANCE: &str = "_node_maintenance";
     /// Prefix of the id of the check that puts an instance into maintenance. The instance's id follows.
     pub const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
+    /// Beginning of the id of the check that fails an instance at an address that its host has lost. The id of the
+    /// instance follows.
+    pub const LOST_ADDRESS_PREFIX: &str = "_address_lost:";
+
+    /// True for the check that fails an instance at an address that its host has lost.
+    pub fn is_lost_address(&self) -> bool {
+        self.as_str().starts_with(Self::LOST_ADDRESS_PREFIX)
+    }
 
     /// True for the check that puts an instance or a node into maintenance.
     pub fn is_maintenance(&self) -> bool {

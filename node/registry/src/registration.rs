@@ -29,8 +29,8 @@ pub struct Agent<'a> {
 
 /// Time to live of the heartbeats that a server infers from repeated registrations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ServiceTtl {
-    /// [`ServiceTtl::DEFAULT`].
+pub enum HeartbeatTtl {
+    /// [`HeartbeatTtl::DEFAULT`].
     #[default]
     Default,
     /// An operator's choice.
@@ -39,7 +39,7 @@ pub enum ServiceTtl {
     Off,
 }
 
-impl ServiceTtl {
+impl HeartbeatTtl {
     /// Time to live by default.
     pub const DEFAULT: Ttl = Ttl::seconds(30);
 

@@ -30,9 +30,9 @@ use std::{
     time::Duration,
 };
 
-use spine_core::{Command, NodeName, Ttl};
+use spine_core::{Command, NodeName};
 use spine_registry::memory::MemoryLimit;
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 pub use spine_replica::Malformed;
 use spine_replica::{
     World,
@@ -150,8 +150,8 @@ pub struct Config {
     pub join: Vec<HostPort>,
     /// Member that this server replaces when it joins.
     pub replace: Option<NodeName>,
-    /// Time to live of registrations without checks that their services repeat. `None`: they stay.
-    pub default_service_ttl: ServiceTtl,
+    /// Time to live of the heartbeats that are inferred from repeated registrations.
+    pub default_service_ttl: HeartbeatTtl,
     /// History of the keys that this server keeps while it leads.
     pub history: HistoryKept,
     /// Limits up to which it keeps more for clients of etcd's API.
@@ -623,15 +623,15 @@ fn check_reachable(peer: &Endpoint, join: &[HostPort]) -> Result<(), ConfigError
     }
 }
 
-fn service_ttl(given: Option<OrOff<Span>>) -> Result<ServiceTtl, ConfigError> {
+fn service_ttl(given: Option<OrOff<Span>>) -> Result<HeartbeatTtl, ConfigError> {
     match given.map(OrOff::on) {
-        None => Ok(ServiceTtl::Default),
-        Some(None) => Ok(ServiceTtl::Off),
+        None => Ok(HeartbeatTtl::Default),
+        Some(None) => Ok(HeartbeatTtl::Off),
         // With less, the delays of requests would decide whether repeats are even.
         Some(Some(Span(ttl))) if ttl < Duration::from_secs(2) => {
             Err(invalid("--default-service-ttl", format!("{ttl:?} is too short; the least is 2s")))
         }
-        Some(Some(Span(ttl))) => Ok(ServiceTtl::Given(ttl.into())),
+        Some(Some(Span(ttl))) => Ok(HeartbeatTtl::Given(ttl.into())),
     }
 }
 

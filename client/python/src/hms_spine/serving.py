@@ -23,7 +23,7 @@ from .transport import Transport
 #: Seconds between two registrations.
 REPEAT_INTERVAL = 10.0
 
-#: Seconds before each of the first two repeats. After a few identical ones, an agent answers them itself.
+#: Seconds before each of the first three repeats, which the servers then take for a heartbeat.
 FIRST_INTERVAL = 3.0
 
 #: Seconds to wait after a failed registration.
@@ -59,7 +59,7 @@ class Rhythm:
         """Seconds to wait before the next repeat."""
         if self._has_failed:
             return RETRY_INTERVAL
-        return FIRST_INTERVAL if self._repeats < 2 else REPEAT_INTERVAL
+        return FIRST_INTERVAL if self._repeats < 3 else REPEAT_INTERVAL
 
 
 class Serving:

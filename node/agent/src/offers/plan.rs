@@ -5,10 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use spine_consul::{
-    host::is_address_check,
-    offer::{CheckOffer, Put, ServiceOffer},
-};
+use spine_consul::offer::{CheckOffer, Put, ServiceOffer};
 use spine_core::{Check, Index, health::HOST_CONTACT};
 
 use super::{Offer, Offers, Origin, Row, SidecarOffer, Source};
@@ -133,7 +130,7 @@ impl Offers {
         let mut checks = BTreeMap::<_, Vec<_>>::new();
         let is_of_servers = |row: &Check| {
             let id = &row.definition.id;
-            row.implicit || row.details.host_lease || id.as_str() == HOST_CONTACT || is_address_check(id)
+            row.implicit || row.details.host_lease || id.as_str() == HOST_CONTACT || id.is_lost_address()
         };
         for row in catalog.checks.values().filter(|row| !is_of_servers(row)) {
             checks.entry(row.definition.service.clone()).or_default().push(CheckOffer::of_row(row));

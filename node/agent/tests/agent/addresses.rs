@@ -2,7 +2,6 @@
 
 #![expect(
     clippy::disallowed_methods,
-    clippy::unwrap_used,
     reason = "a recursor is part of the world outside; a test that can't go on fails"
 )]
 

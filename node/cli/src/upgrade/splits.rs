@@ -33,7 +33,7 @@ fn change(service: &str, splitter: &Splitter, shares: &VersionShares) -> Option<
     match (has(LOOKUPS), shares.is_empty()) {
         (false, false) => effects.push("steers Spine's clients".to_owned()),
         (true, true) => {
-            effects.push("no longer steers Spine's clients, because a subset is no version".to_owned())
+            effects.push("no longer steers Spine's clients, because a subset is no version".to_owned());
         }
         (true, false) | (false, true) => {}
     }

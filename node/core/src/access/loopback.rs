@@ -65,24 +65,31 @@ pub fn mark_remote_probes(command: Command, peer: Option<&str>, state: &State) -
 
 /// True if the host in a URL or in `HOST:PORT` means another machine on each machine.
 pub fn names_loopback(target: &str) -> bool {
+    host_of(target).is_some_and(|host| host.is_empty() || is_loopback(host))
+}
+
+fn host_of(target: &str) -> Option<&str> {
     let rest = target.split_once("://").map_or(target, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let address = authority.rsplit('@').next().unwrap_or_default();
-    let host = match address.strip_prefix('[') {
+    match address.strip_prefix('[') {
         Some(bracketed) => bracketed.split(']').next(),
         None => address.split(':').next(),
-    };
-    host.is_some_and(|host| {
-        host.is_empty()
-            || host.eq_ignore_ascii_case("localhost")
-            || host
-                .parse::<IpAddr>()
-                .map(|ip| ip.to_canonical())
-                .is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
-    })
+    }
+}
+
+/// True if an address means another machine on each machine.
+pub fn is_loopback(address: &str) -> bool {
+    let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
+    ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified()) || address.eq_ignore_ascii_case("localhost")
 }
 
 impl CheckDefinition {
+    /// Host to which a probe connects.
+    pub fn probed_host(&self) -> Option<&str> {
+        host_of(target(self)?)
+    }
+
     /// True for a probe whose target is on the machine that runs it.
     pub(crate) fn probes_loopback(&self) -> bool {
         target(self).is_some_and(names_loopback)

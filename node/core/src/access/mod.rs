@@ -58,7 +58,7 @@ pub use self::{
     login::{
         AuthMethod, AuthMethodKind, BindingKind, BindingRule, BoundIdentity, Login, LoginSecret, TokenOrigin,
     },
-    loopback::{check_loopback_targets, mark_remote_probes, names_loopback},
+    loopback::{check_loopback_targets, is_loopback, mark_remote_probes, names_loopback},
     mode::{AccessSettings, Mode, Secrecy},
     need::Need,
     needs::{Needs, needs, needs_no_credential, renewal_needs},

@@ -15,8 +15,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, server_machine::is_loopback};
+use super::State;
 use crate::{
+    access::is_loopback,
     catalog::{HostRowId, Instance},
     command::{MemberStatus, Service},
     deadline::DeadlineKey,
@@ -80,20 +81,22 @@ impl State {
     /// Lapsed instances whose ports this server has to try.
     pub fn lapsed_heartbeats<'a>(&'a self, server: &'a NodeName) -> impl Iterator<Item = LapsedHeartbeat> {
         let lapsed = self.heartbeat_marks.iter().filter(|(_, mark)| **mark == HeartbeatMark::Lapsed);
-        // The servers can't reach a held host, and its agent can't repeat anything.
-        lapsed
-            .filter(|(key, _)| !self.is_held_with_host(key) && !self.health.is_silent_host(&key.node))
-            .filter_map(move |(key, _)| {
-                let row = self.catalog.instance(key)?;
-                let (prober, host) = self.way_to(row)?;
-                let ttl = self.heartbeats.get(key)?.ttl;
-                (prober == *server).then(|| LapsedHeartbeat {
-                    instance: key.clone(),
-                    host,
-                    port: row.service.port,
-                    ttl,
-                })
+        lapsed.filter(|(key, _)| self.may_end_lapsed(key)).filter_map(move |(key, _)| {
+            let row = self.catalog.instance(key)?;
+            let (prober, host) = self.way_to(row)?;
+            let ttl = self.heartbeats.get(key)?.ttl;
+            (prober == *server).then(|| LapsedHeartbeat {
+                instance: key.clone(),
+                host,
+                port: row.service.port,
+                ttl,
             })
+        })
+    }
+
+    /// True if an instance has lapsed, and its port tells whether it lives. The servers can't reach a lost host.
+    fn may_end_lapsed(&self, key: &InstanceKey) -> bool {
+        self.has_lapsed(key) && !(self.is_host(&key.node) && self.is_host_lost(&key.node))
     }
 
     /// Live server that tries the port of an instance, and the host that it connects to.
@@ -163,7 +166,10 @@ impl State {
         ttl: Option<Ttl>,
         repeated: bool,
     ) {
-        let has_checks = self.health.of(&key.node, Some(&key.id)).any(|check| !check.implicit);
+        let has_checks = self
+            .health
+            .of(&key.node, Some(&key.id))
+            .any(|check| !check.implicit && self.replaces_heartbeat(&check.definition.id));
         let Some(ttl) = ttl.filter(|_| !has_checks) else {
             self.forget_heartbeat(&key);
             return;
@@ -183,10 +189,12 @@ impl State {
             }
             _ => (Heartbeat { last: w.time, repeats: 0, ttl }, None),
         };
+        // A machine with a slower pace may still come back.
+        let pace = pace.filter(|_| self.replaced(&key, w.time).is_none());
         match (pace, self.heartbeat_marks.get(&key)) {
             (Some(pace), _) => drop(self.heartbeat_marks.put(key.clone(), HeartbeatMark::Pace(pace))),
             (None, Some(HeartbeatMark::Pace(_) | HeartbeatMark::Lapsed)) => {
-                drop(self.heartbeat_marks.remove(&key))
+                drop(self.heartbeat_marks.remove(&key));
             }
             (None, Some(HeartbeatMark::Replaced { .. }) | None) => {}
         }
@@ -212,18 +220,25 @@ impl State {
         }
     }
 
-    /// Removes a lapsed instance whose port is closed. Returns false if it has registered again meanwhile.
+    /// Removes a lapsed instance whose port is closed. Returns false if it has registered again meanwhile,
+    /// or its host was lost.
     pub(super) fn remove_lapsed_instance(&mut self, w: &mut Writer, key: &InstanceKey) -> bool {
-        let has_lapsed = self.has_lapsed(key);
-        if has_lapsed {
+        let may_end = self.may_end_lapsed(key);
+        if may_end {
             self.remove_expired_instance(w, key);
             self.remove_node_if_unused(w, &key.node);
         }
-        has_lapsed
+        may_end
     }
 
     pub(super) fn has_lapsed(&self, key: &InstanceKey) -> bool {
         self.heartbeat_marks.get(key) == Some(&HeartbeatMark::Lapsed)
+    }
+
+    /// True if an instance with this check depends on it, and not on heartbeats. One that is imposed says nothing about
+    /// the life of the program.
+    pub(super) fn replaces_heartbeat(&self, check: &CheckId) -> bool {
+        !(self.has(Feature::InferredHeartbeats) && (check.is_maintenance() || check.is_lost_address()))
     }
 
     fn infers_heartbeat(&self, key: &InstanceKey) -> bool {

@@ -9,6 +9,7 @@ use crate::{
     catalog::HostRowId,
     command::{CheckKind, ExistingChecks, Register, Registration, Status},
     deadline::DeadlineKey,
+    feature::Feature,
     health::Check,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
@@ -56,8 +57,10 @@ impl State {
                 self.record_origin(register, &key);
             }
             let previous = self.previous_registrations(register);
+            let keeps_lost_address = self.has(Feature::LostAddressesOutlastRegistrations);
             let stays = |check: &Check| {
                 maintenance == Maintenance::Kept && check.definition.id.is_maintenance()
+                    || keeps_lost_address && check.definition.id.is_lost_address()
                     || checks.iter().any(|named| named.id == check.definition.id)
             };
             if *existing == ExistingChecks::Replace {
@@ -189,8 +192,9 @@ impl State {
                 if owner != Some(&id) {
                     let instance = InstanceKey { node: node.clone(), id };
                     self.catalog.forget_content(&instance);
-                    // From now on the instance depends on its check, not on heartbeats.
-                    self.forget_heartbeat(&instance);
+                    if self.replaces_heartbeat(&definition.id) {
+                        self.forget_heartbeat(&instance);
+                    }
                 }
             }
             self.put_check(w, check);

@@ -4,7 +4,6 @@
 //! A server's node also has instances that run elsewhere, and outlive the server. So when the machine falls silent, the
 //! node gets a [doubt](super::host_contact) that [concerns](State::concerns) only the instances at its own address.
 
-use core::net::IpAddr;
 use std::sync::Arc;
 
 use super::{
@@ -13,6 +12,7 @@ use super::{
     member::SERVER_INSTANCE,
 };
 use crate::{
+    access::is_loopback,
     catalog::Instance,
     command::{CheckDefinition, Command, ExistingChecks, Member, MemberStatus, Status},
     feature::Feature,
@@ -67,7 +67,9 @@ impl State {
 
     /// True if the machine of this server was reported as silent.
     pub fn is_machine_in_doubt(&self, server: &NodeName) -> bool {
-        self.contact_check(server).is_some()
+        self.has(Feature::ServerMachinesAreHosts)
+            && self.is_servers_node(server)
+            && self.contact_check(server).is_some()
     }
 
     /// True if the machine of any server is in doubt.
@@ -85,7 +87,7 @@ impl State {
                     && !check.definition.probes_loopback()
             })
         };
-        !(self.is_contact_check(of_node) && self.is_servers_node(&instance.node))
+        !(self.is_contact_check(of_node) && self.is_machine_in_doubt(&instance.node))
             || self.runs_beside_server(instance) && !is_observed()
     }
 
@@ -127,10 +129,4 @@ impl State {
         };
         (!is_loopback(host)).then_some(host)
     }
-}
-
-/// True if an address means another machine on each machine.
-pub(super) fn is_loopback(address: &str) -> bool {
-    let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
-    ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified()) || address.eq_ignore_ascii_case("localhost")
 }

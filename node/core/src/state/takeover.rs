@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
-use super::{State, member::SERVER_INSTANCE, server_machine::is_loopback};
+use super::{State, member::SERVER_INSTANCE};
 use crate::{
+    access::is_loopback,
     catalog::Instance,
     command::{CheckKind, ExistingChecks, Register, Service, Status},
     health::Check,

@@ -179,7 +179,10 @@ impl State {
                 (of_node.map_or(Status::Passing, |(_, status)| status), 1)
             } else {
                 failing_node = Some((node, status));
-                (Status::Passing, self.catalog.count_on_node(node))
+                let doubt = self.contact_check(node).filter(|_| self.is_machine_in_doubt(node));
+                let concerned = doubt
+                    .map(|doubt| self.catalog.on_node(node).filter(|row| self.concerns(doubt, row)).count());
+                (Status::Passing, concerned.unwrap_or_else(|| self.catalog.count_on_node(node)))
             };
             if status > before {
                 // A display must not stop the state machine, whatever the rows are.

@@ -24,7 +24,7 @@ use spine_core::{
 use spine_registry::pace::{self, Pace};
 
 pub use self::{
-    lost_address::{AddressChecks, is_address_check},
+    lost_address::AddressChecks,
     timing::{ProgramCredential, RowAge, RowTiming, TimingRequest, TimingResponse},
 };
 use crate::duration::GoDuration;

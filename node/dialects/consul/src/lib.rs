@@ -65,7 +65,7 @@ use spine_core::{LeaseId, NodeName, WallTime};
 use spine_model::{duration, filter, moment};
 pub use spine_model::{filter::SubsetFilter, rules::decode_rules};
 pub use spine_registry::login::NOTATION;
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectHost, registry::Registry};
 
 pub use self::{
@@ -98,7 +98,7 @@ pub struct Settings {
     /// Node of this server. Everything that is registered through its agent endpoints belongs to it.
     pub node: NodeName,
     /// Time to live of the heartbeats that are inferred from repeated registrations.
-    pub default_service_ttl: ServiceTtl,
+    pub default_service_ttl: HeartbeatTtl,
     /// Release of Spine.
     pub version: Arc<str>,
     /// Functions of the server process that contains this API.

@@ -53,10 +53,10 @@ mod watch;
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use spine_core::{Applied, Command, Dialect, Index, NodeName, Outcome, Query, Rejection, Revision, Ttl};
+use spine_core::{Applied, Command, Dialect, Index, NodeName, Outcome, Query, Rejection, Revision};
 use spine_proto::v1;
 pub use spine_registry::bearer::credential_of;
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_registry::{
     draw::LeaseIdGenerator,
     grpc_status as status,
@@ -127,7 +127,7 @@ pub struct Settings {
     /// Longest `grpc-timeout` that is respected; a longer one is reduced to it.
     pub deadline_max: Duration,
     /// Time to live of the heartbeat that is inferred from repeated registrations, if they state none.
-    pub default_service_ttl: ServiceTtl,
+    pub default_service_ttl: HeartbeatTtl,
     /// Version of this release, as reported by `ServerStatus`.
     pub version: Arc<str>,
     /// Server process that contains the registry; `None` if the registry is embedded in another program.
@@ -144,7 +144,7 @@ impl Default for Settings {
         Self {
             deadline: limits::REQUEST_DEADLINE,
             deadline_max: limits::REQUEST_DEADLINE_MAX,
-            default_service_ttl: ServiceTtl::Off,
+            default_service_ttl: HeartbeatTtl::Off,
             version: env!("CARGO_PKG_VERSION").into(),
             host: None,
             config_decoder: None,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use spine_core::{
     Endpoint, Index, Instance, InstanceId, Node, NodeDefinition, NodeDetails, NodeName, Service,
-    ServiceAddress, ServiceDetails, Weights, codec::content_hash,
+    ServiceAddress, ServiceDetails, Weights, access::is_loopback, codec::content_hash,
 };
 
 use crate::shares::{VersionShares, labels};
@@ -33,13 +33,15 @@ pub(super) fn shown(
     let is_at_node = may_be_own_name || endpoint.address() == &*node.definition.address;
     // Only then does an SRV record name the node.
     let is_named = is_at_node && node.definition.address.parse::<IpAddr>().is_ok();
+    // An agent must know whose loopback interface an address means.
+    let shows_address = is_at_node || is_loopback(&service.address);
     let weight = if tag.is_none() && shares.is_zero_for(labels(service)) { 0 } else { endpoint.weight() };
     let name = if is_named { node.name.clone() } else { NodeName::parse(&alias).ok()? };
     let node = Node {
         name: name.clone(),
         definition: NodeDefinition {
             id: Arc::default(),
-            address: if is_at_node { node.definition.address.clone() } else { Arc::default() },
+            address: if shows_address { node.definition.address.clone() } else { Arc::default() },
             tagged_addresses: of_families(
                 &node.definition.tagged_addresses,
                 !has_address || may_be_own_name,

@@ -11,7 +11,7 @@ use spine_core::{
 use spine_registry::{Context, Registry};
 use tokio::time::{Instant, sleep};
 
-use super::{ProbeOptions, Prober};
+use super::{ProbeOptions, ProbeResult, Prober};
 use crate::limits::PROBE_HELD_RUNS_MAX;
 
 /// Pause between two rounds.
@@ -21,27 +21,28 @@ const CONNECT_TIME: Ttl = Ttl::seconds(2);
 /// Attempts for an open port within the time to live of its heartbeat.
 const ATTEMPTS_PER_TTL: u32 = 3;
 
-/// Attempts for a port that was open since its heartbeat has stopped.
+/// Further attempts for a port.
 #[derive(Clone, Copy, Debug)]
 struct Attempts {
+    next: Instant,
+    /// Time from which a failure removes the instance.
     last: Instant,
-    last_open: Instant,
 }
 
 /// Tries the ports that are assigned to this server, until the task is aborted.
 pub(super) async fn run(registry: Arc<dyn Registry>, prober: Arc<dyn Prober>) {
     let me = registry.status().name;
-    let mut open = BTreeMap::<InstanceKey, Attempts>::new();
+    let mut pending = BTreeMap::<InstanceKey, Attempts>::new();
     loop {
         sleep(PAUSE).await;
         let lapsed: Vec<_> = registry.hub().newest().lapsed_heartbeats(&me).collect();
         let mut attempts = Vec::new();
         for lapsed in lapsed {
-            let earlier = open.remove(&lapsed.instance);
+            let earlier = pending.remove(&lapsed.instance);
             attempts.push(attempt(&*registry, &*prober, lapsed, earlier));
         }
         let done: Vec<_> = stream::iter(attempts).buffer_unordered(PROBE_HELD_RUNS_MAX).collect().await;
-        open = done.into_iter().flatten().collect();
+        pending = done.into_iter().flatten().collect();
     }
 }
 
@@ -53,13 +54,19 @@ async fn attempt(
     earlier: Option<Attempts>,
 ) -> Option<(InstanceKey, Attempts)> {
     let (now, ttl) = (Instant::now(), lapsed.ttl.duration());
-    if let Some(earlier) = earlier.filter(|earlier| now - earlier.last < ttl / ATTEMPTS_PER_TTL) {
+    if let Some(earlier) = earlier.filter(|earlier| now < earlier.next) {
         return Some((lapsed.instance, earlier));
     }
-    let found = is_open(prober, &lapsed).await.then_some(now);
-    // An open port counts like a heartbeat, so that a restart or a short outage doesn't remove the instance.
-    if let Some(last_open) = found.or(earlier.map(|it| it.last_open)).filter(|open| now - *open < ttl) {
-        return Some((lapsed.instance, Attempts { last: now, last_open }));
+    let (found, next) = (connect(prober, &lapsed).await, now + ttl / ATTEMPTS_PER_TTL);
+    let further = match (found, earlier) {
+        // An open port counts like a heartbeat, so that a restart or a short outage doesn't remove the instance.
+        (Some(found), _) if found.status == Status::Passing => Some(Attempts { next, last: now + ttl }),
+        (_, Some(earlier)) => (now < earlier.last).then_some(Attempts { next, ..earlier }),
+        // One silence proves less than a refusal.
+        (found, None) => found.filter(ProbeResult::is_silent).map(|_| Attempts { next: now, last: now }),
+    };
+    if let Some(further) = further {
+        return Some((lapsed.instance, further));
     }
     let InstanceKey { node, id } = lapsed.instance;
     let removal = Deregister { node, target: Target::LapsedInstance(id), scope: Scope::Node };
@@ -68,9 +75,10 @@ async fn attempt(
     None
 }
 
-async fn is_open(prober: &dyn Prober, lapsed: &LapsedHeartbeat) -> bool {
-    let Some(host) = &lapsed.host else { return false };
+/// Connects to the port. `None` if the instance has no address for that.
+async fn connect(prober: &dyn Prober, lapsed: &LapsedHeartbeat) -> Option<ProbeResult> {
     let pace = Pace { interval: lapsed.ttl, timeout: CONNECT_TIME };
-    let probe = TcpProbe { address: format!("{host}:{}", lapsed.port).into(), tls: false, pace };
-    prober.run(&CheckKind::Tcp(probe), &ProbeOptions::default()).await.status == Status::Passing
+    let probe =
+        TcpProbe { address: format!("{}:{}", lapsed.host.as_ref()?, lapsed.port).into(), tls: false, pace };
+    Some(prober.run(&CheckKind::Tcp(probe), &ProbeOptions::default()).await)
 }

@@ -161,6 +161,15 @@ async fn a_stopped_heartbeat_removes_an_instance_whose_port_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_silent_port_is_tried_twice() {
+    let site = Site::with_servers(1).await;
+    site.prober.say("10.0.0.1:9100", Status::Critical, "No response");
+    site.stop_heartbeat().await;
+    site.until(&[]).await;
+    assert_eq!(site.prober.runs_of("10.0.0.1:9100"), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_open_port_keeps_an_instance_until_it_has_been_closed_for_about_the_ttl() {
     let site = Site::with_servers(1).await;
     site.stop_heartbeat().await;

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use spine_consul::{ServerTokens, offer::Row};
 use spine_core::{
     Command, Deregister, Dialect, ExistingChecks, FindInstance, InstanceHealth, InstanceId, InstanceKey,
-    Members, NodeChecks, NodeName, NodeServices, Register, Registration, Scope, Service, Target, Ttl,
+    Members, NodeChecks, NodeName, NodeServices, Register, Registration, Scope, Service, Target,
 };
 use spine_model::{catalog::DetailedCheck, objects::NO_SECRET};
 use spine_registry::{

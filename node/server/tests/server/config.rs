@@ -5,7 +5,7 @@
 use std::{io::Write, path::Path, time::Duration};
 
 use spine_core::{Ttl, access};
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_replica::{
     World,
     leader::{HistoryCeiling, HistoryKept, Quota, RulesHold},
@@ -59,7 +59,7 @@ fn dev_needs_nothing_and_lets_nobody_else_in() {
     assert!(http.is_loopback());
     assert_eq!(config.grpc.unwrap().bind, HostPort::new("127.0.0.1", 8502));
     assert_eq!(config.data_dir, None, "a temporary directory");
-    assert_eq!(config.default_service_ttl, ServiceTtl::Default);
+    assert_eq!(config.default_service_ttl, HeartbeatTtl::Default);
     assert_eq!(config.datacenter, "dc1");
     assert_eq!(config.connections_max, defaults::CONNECTIONS_MAX);
     assert!(!config.name.as_str().is_empty(), "the machine's name");
@@ -75,7 +75,7 @@ fn serve_says_who_may_write_and_where_its_data_is() {
     assert!(refusal(serve("--governance open")).contains("--data-dir"));
     let config = serve("--governance open --data-dir /d").unwrap();
     assert_eq!(config.data_dir.as_deref(), Some(Path::new("/d")));
-    assert_eq!(config.default_service_ttl, ServiceTtl::Default);
+    assert_eq!(config.default_service_ttl, HeartbeatTtl::Default);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_flag_wins_over_the_file_and_the_file_over_the_default() {
     assert_eq!(config.http.unwrap().bind, HostPort::new("::1", 9501));
     assert_eq!(config.datacenter, "dc7");
     assert_eq!(config.grpc, None);
-    assert_eq!(config.default_service_ttl, ServiceTtl::Given(Ttl::seconds(90)));
+    assert_eq!(config.default_service_ttl, HeartbeatTtl::Given(Ttl::seconds(90)));
     assert_eq!(config.probe_allow.unwrap().len(), 2);
     assert_eq!(config.log_format, LogFormat::Json);
     assert_eq!(config.connections_max, 10);
@@ -584,7 +584,7 @@ fn values_that_can_not_be_are_refused() {
         let refused = refusal(dev(line));
         assert!(refused.starts_with(&format!("{option}: ")), "{line}: {refused}");
     }
-    assert_eq!(dev("--default-service-ttl off").unwrap().default_service_ttl, ServiceTtl::Off);
+    assert_eq!(dev("--default-service-ttl off").unwrap().default_service_ttl, HeartbeatTtl::Off);
 }
 
 #[test]

@@ -378,6 +378,8 @@ fn settings_with_an_equivalent_are_read_and_the_others_named_once() {
     let read = Host::with(&[("a.hcl", first), ("b.json", second)]).read().unwrap();
     let expected = ClientSettings {
         advertise_addr_wan: None,
+        advertise_addr_ipv4: None,
+        advertise_addr_ipv6: None,
         node_name: Some("edge".to_owned()),
         retry_join: ["a", "fd00::1", "fd00::2", "b"].map(str::to_owned).into(),
         advertise_addr: None,

@@ -1,14 +1,16 @@
 //! Critical checks for the instances at an address that their host has lost. Their own checks may call `localhost`,
-//! and go on passing. The agent notices that checks are missing or needless, and its next registration corrects them.
+//! and go on passing. One that passes at the lost address shows that the program has that address now.
+//! The agent notices that checks are missing or needless, and its next registration corrects them.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
 
 use spine_core::{Check, CheckDefinition, CheckId, CheckKind, Instance, Status, Thresholds};
 
 use crate::agent::host::KEPT;
-
-/// Beginning of the id of such a check. The id of its instance follows.
-const PREFIX: &str = "_address_lost:";
 
 /// Changes that the checks of a host need.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -25,13 +27,21 @@ impl AddressChecks {
         address: &str,
         lost: &[IpAddr],
     ) -> Self {
+        let checks: Vec<_> = checks.into_iter().collect();
+        let passing = checks.iter().filter(|check| !lost.is_empty() && check.status != Status::Critical);
+        let reached: BTreeSet<(_, IpAddr)> = passing
+            .filter_map(|check| {
+                Some((check.definition.service.as_ref()?, check.definition.probed_host()?.parse().ok()?))
+            })
+            .collect();
         let wanted = instances.into_iter().filter_map(|instance| {
             let own = &*instance.service.address;
             let at: IpAddr = if own.is_empty() { address } else { own }.parse().ok()?;
-            lost.contains(&at.to_canonical()).then(|| check(instance, at))?
+            (lost.contains(&at.to_canonical()) && !reached.contains(&(&instance.service.id, at)))
+                .then(|| check(instance, at))?
         });
         let mut missing: BTreeMap<_, _> = wanted.map(|check| (check.id.clone(), check)).collect();
-        let present = checks.into_iter().map(|check| &check.definition.id).filter(|id| is_address_check(id));
+        let present = checks.into_iter().map(|check| &check.definition.id).filter(|id| id.is_lost_address());
         let needless = present.filter(|id| missing.remove(*id).is_none()).cloned().collect();
         Self { missing: missing.into_values().collect(), needless }
     }
@@ -42,15 +52,10 @@ impl AddressChecks {
     }
 }
 
-/// True for the id of such a check.
-pub fn is_address_check(id: &CheckId) -> bool {
-    id.as_str().starts_with(PREFIX)
-}
-
 fn check(instance: &Instance, address: IpAddr) -> Option<CheckDefinition> {
     let id = &instance.service.id;
     Some(CheckDefinition {
-        id: CheckId::parse(&format!("{PREFIX}{id}")).ok()?,
+        id: CheckId::parse(&format!("{}{id}", CheckId::LOST_ADDRESS_PREFIX)).ok()?,
         name: "Address Lost".into(),
         notes: "".into(),
         service: Some(id.clone()),
@@ -60,7 +65,6 @@ fn check(instance: &Instance, address: IpAddr) -> Option<CheckDefinition> {
         )
         .into(),
         kind: CheckKind::External,
-        // An instance with a check no longer ends with its heartbeats.
         deregister_after: Some(KEPT),
         thresholds: Thresholds::default(),
     })

@@ -10,7 +10,7 @@ use spine_core::{
     NodeDefinition, NodeName, RULES_KNOWN, Register, Registration, WallTime,
     access::{AccessSettings, Mode},
 };
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_registry::{Context, Registry, local::Local};
 
 use crate::{ConsulService, HOST, Host, Metric, Settings, routes};
@@ -82,7 +82,7 @@ pub async fn answer(host: HostDescription, mut request: Request) -> Response {
     let settings = Settings {
         datacenter: host.datacenter,
         node: host.name,
-        default_service_ttl: ServiceTtl::Off,
+        default_service_ttl: HeartbeatTtl::Off,
         version: env!("CARGO_PKG_VERSION").into(),
         host: Arc::new(NoServer),
     };

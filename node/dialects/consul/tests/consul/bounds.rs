@@ -27,7 +27,7 @@ use spine_core::{
     InstanceId, KeyRange, NodeDefinition, NodeName, Put, Register, Renewal, Renewed, Repeat, Service,
     ServiceName, State, Status, Thresholds, Topic, WallTime, Weights, limits::VALUE_BYTES_MAX,
 };
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_registry::{
     AdminCommand, AdminOutcome, Context, Error, NodeStatus, Read, Registry, access::AccessControl, hub::Hub,
     limits, local::Local,
@@ -63,7 +63,7 @@ fn router(registry: Arc<dyn Registry>) -> Router {
     let settings = spine_consul::Settings {
         datacenter: "dc1".into(),
         node: NodeName::parse("n1").unwrap(),
-        default_service_ttl: ServiceTtl::Off,
+        default_service_ttl: HeartbeatTtl::Off,
         version: "0".into(),
         host: Arc::new(TestHost),
     };

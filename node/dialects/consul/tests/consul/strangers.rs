@@ -14,7 +14,7 @@ use spine_core::{
     Command, Dialect, GovernanceChange, GovernanceUpdate, Member, NodeName, WallTime,
     access::{AccessSettings, Mode},
 };
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_registry::{Context, Registry, local::Local};
 use tokio::runtime::Runtime;
 use tower::ServiceExt;
@@ -69,7 +69,7 @@ impl Server {
         let settings = Settings {
             datacenter: "dc1".into(),
             node,
-            default_service_ttl: ServiceTtl::Default,
+            default_service_ttl: HeartbeatTtl::Default,
             version: "0".into(),
             host: Arc::new(TestHost),
         };

@@ -10,7 +10,7 @@ use http::Request;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use spine_core::{NodeName, Query, ServiceHealth, ServiceName, WallTime};
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_registry::{Registry, local::Local};
 use tower::ServiceExt;
 
@@ -44,7 +44,7 @@ fn served() -> (Arc<Local>, Router) {
     let settings = spine_consul::Settings {
         datacenter: "dc1".into(),
         node,
-        default_service_ttl: ServiceTtl::Off,
+        default_service_ttl: HeartbeatTtl::Off,
         version: "0".into(),
         host: Arc::new(TestHost),
     };

@@ -1,10 +1,8 @@
 //! Tests of the overview, and of the history of a service.
 
-use std::sync::Arc;
-
 use spine_core::{
-    Check, Command, ConfigEntry, ConfigKind, Dialect, GovernanceChange, GovernanceUpdate, Guard, InstanceId,
-    InstanceKey, NewestAuditRecords, NewestEvents, ServiceSummaries, Ttl, WallTime,
+    Command, ConfigEntry, ConfigKind, Dialect, GovernanceChange, GovernanceUpdate, Guard, NewestAuditRecords,
+    NewestEvents, ServiceSummaries, Ttl, WallTime,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
     stored::{ChainPart, ConfigChange, ConfigUpdate, ServiceSplit, ServiceSubset},
 };
@@ -12,7 +10,7 @@ use spine_proto::v1::{self, deregister_request::Target, overview_client::Overvie
 use spine_registry::{
     Context, Read, Registry, View,
     access::hash_secret,
-    history, limits,
+    history,
     overview::{self, Backups, Certificate, Upkeep},
     registry::{Credential, ServerReport, ServersReport},
     shares,

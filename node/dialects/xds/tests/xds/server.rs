@@ -22,7 +22,7 @@ use spine_core::{
     access::{AccessSettings, Mode},
 };
 use spine_proto::v1::{ListProxiesRequest, ListProxiesResponse, proxies_client::ProxiesClient};
-use spine_registry::registration::ServiceTtl;
+use spine_registry::registration::HeartbeatTtl;
 use spine_registry::{
     Context, Registry,
     local::Local,
@@ -53,7 +53,7 @@ impl TestServer {
         let settings = spine_consul::Settings {
             datacenter: "dc1".into(),
             node: node(),
-            default_service_ttl: ServiceTtl::Off,
+            default_service_ttl: HeartbeatTtl::Off,
             version: "0".into(),
             host: process.clone(),
         };
