@@ -11,7 +11,7 @@ use std::{
 use spine_core::{
     CheckDefinition, CheckId, CheckKey, CheckKind, Command, ExistingChecks, InstanceId, MemberStatus, Query,
     Register, Service, ServiceHealth, ServiceName, Status, TcpProbe, Thresholds, Ttl, Weights,
-    health::ranking,
+    health::ranking, limits,
 };
 use spine_registry::{Registry, local::Local};
 use spine_replica::probe::Probes;
@@ -118,7 +118,8 @@ async fn localhost_of_another_server_is_probed_there_and_keeps_its_status_for_30
 
     lost(&site.local, "n2", 2, MemberStatus::Failed).await;
     let kept = site.until(&[Status::Critical]).await;
-    assert!((30..=41).contains(&kept), "{kept}");
+    let least = limits::SERVER_MACHINE_LOST_AFTER.duration().as_secs();
+    assert!((least..=least + 11).contains(&kept), "{kept}");
     assert_eq!(site.prober.runs_of(LOCALHOST), 0, "this machine has a program of its own on that port");
     assert!(site.others.asked.lock().iter().all(|(server, _)| server == "n2"));
 }

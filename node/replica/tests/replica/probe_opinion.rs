@@ -387,13 +387,12 @@ async fn a_server_that_loses_its_route_to_the_services_takes_none_out_and_a_dead
 #[tokio::test(flavor = "multi_thread")]
 async fn a_target_without_a_host_is_probed_by_its_own_server_whoever_has_the_check() {
     let cluster = three_nodes().await;
-    // Other spellings of the loopback address make each server seem to have a machine of its own.
-    for (name, host) in [("n1", "127.1"), ("n2", "127.0.1"), ("n3", "127.00.1")] {
-        let server = Member::clone(&member(&cluster, name));
-        let peer_address = server.peer_address.replace("127.0.0.1", host).into();
-        let moved = Command::MemberUp(Member { peer_address, ..server });
-        cluster.registry(0).propose(&cx(), moved).await.unwrap().result.unwrap();
-    }
+    // With its address spelled as one number, n1 seems to have a machine of its own.
+    let server = Member::clone(&member(&cluster, "n1"));
+    let address: std::net::SocketAddrV4 = server.peer_address.parse().unwrap();
+    let peer_address = format!("{}:{}", address.ip().to_bits(), address.port()).into();
+    let moved = Command::MemberUp(Member { peer_address, ..server });
+    cluster.registry(0).propose(&cx(), moved).await.unwrap().result.unwrap();
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!(":{}", service.local_addr().unwrap().port()).into();
     let pace = Pace { interval: Ttl::seconds(1), timeout: Ttl::seconds(5) };
