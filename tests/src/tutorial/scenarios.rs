@@ -22,9 +22,9 @@ const REMOVED_WITHIN: Duration = Duration::from_secs(40);
 /// Time limit for a service that has stopped: "Within 30 s the Registry health check will mark it dead."
 const DEAD_WITHIN: Duration = Duration::from_secs(30);
 
-/// Time in which a kiosk registers itself three times, which it does every 10 s. From the second repetition
+/// Time in which a kiosk repeats its registration three times, which it does every 10 s. From the third repeat
 /// on, a registration counts as a heartbeat.
-const HEARTBEATS: Duration = Duration::from_secs(22);
+const HEARTBEATS: Duration = Duration::from_secs(32);
 
 /// Runs the tutorial [`BACKBONE`](super::BACKBONE).
 pub fn backbone(session: &ReaderSession) {
@@ -63,7 +63,7 @@ pub fn backbone(session: &ReaderSession) {
 
     // "A stopped heartbeat removes the listing." Before that, the health loop reports the kiosk as
     // critical.
-    wait::until_true("both kiosks have beaten three times", HEARTBEATS * 2, || {
+    wait::until_true("both kiosks have repeated three times", HEARTBEATS * 2, || {
         kiosk_since.elapsed() > HEARTBEATS && heartbeat_since.elapsed() > HEARTBEATS
     });
     end("notify_svc.py");

@@ -11,18 +11,21 @@
 //! A registration without an id has the name of its service as one. Machines that repeat such a body at one server
 //! replace each other. Once two have each come back, the second gets an [id of its own](State::own_id).
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{State, hold::FailedPart};
 use crate::{
     access::is_loopback,
     catalog::{HostRowId, Instance},
     command::{MemberStatus, Service},
     deadline::DeadlineKey,
     feature::Feature,
-    id::{CheckId, CheckKey, Index, InstanceId, InstanceKey, NodeName},
+    id::{CheckId, CheckKey, Index, InstanceId, InstanceKey, NodeName, ServiceName},
     replay,
     time::{Time, Ttl},
     tree::Stamped,
@@ -75,6 +78,8 @@ pub struct LapsedHeartbeat {
     pub port: u16,
     /// Time to live of the heartbeat.
     pub ttl: Ttl,
+    /// Service of the instance, in lower case.
+    pub service: ServiceName,
 }
 
 impl State {
@@ -90,13 +95,40 @@ impl State {
                 host,
                 port: row.service.port,
                 ttl,
+                service: row.service.name.folded(),
             })
         })
     }
 
-    /// True if an instance has lapsed, and its port tells whether it lives. The servers can't reach a lost host.
+    /// Services that a [mass failure](super::hold) of heartbeats without an agent would leave without an instance.
+    pub fn services_of_mass_lapse(&self) -> BTreeSet<ServiceName> {
+        let mut overdue = BTreeMap::<_, usize>::new();
+        for (key, heartbeat) in self.heartbeats.iter() {
+            let is_overdue =
+                heartbeat.is_established() && self.time.since(heartbeat.last) > pace_max(heartbeat.ttl);
+            if is_overdue
+                && !self.is_host(&key.node)
+                && let Some(row) = self.catalog.instance(key)
+            {
+                *overdue.entry(row.service.name.folded()).or_default() += 1;
+            }
+        }
+        let is_mass =
+            FailedPart { failed: overdue.values().sum(), all: self.catalog.instances.len() }.is_mass();
+        overdue.retain(|service, count| is_mass && self.catalog.ranks_of(service).len() == *count);
+        overdue.into_keys().collect()
+    }
+
+    /// True if an instance has lapsed, and may be removed for its port. The servers can't reach a lost host, and a
+    /// maintenance would end with its instance.
     fn may_end_lapsed(&self, key: &InstanceKey) -> bool {
-        self.has_lapsed(key) && !(self.is_host(&key.node) && self.is_host_lost(&key.node))
+        self.has_lapsed(key)
+            && !self.is_drained(key)
+            && !(self.is_host(&key.node) && self.is_host_lost(&key.node))
+    }
+
+    fn is_drained(&self, key: &InstanceKey) -> bool {
+        self.health.of(&key.node, Some(&key.id)).any(|check| check.definition.id.is_maintenance())
     }
 
     /// Live server that tries the port of an instance, and the host that it connects to.
@@ -138,6 +170,14 @@ impl State {
         (is_expected && self.catalog.instance(&own).is_none()).then_some((own_id, *alternates))
     }
 
+    fn has_got_own_id(&self, key: &InstanceKey) -> bool {
+        let row = self.catalog.instance(key).filter(|_| !self.heartbeat_marks.is_empty());
+        let shared = row.and_then(|row| InstanceId::parse(row.service.name.as_str()).ok());
+        let mark =
+            shared.and_then(|id| self.heartbeat_marks.get(&InstanceKey { node: key.node.clone(), id }));
+        matches!(mark, Some(HeartbeatMark::Replaced { own_id, alternates: true, .. }) if *own_id == key.id)
+    }
+
     /// Records that a registration gives an instance with an inferred heartbeat another address or port.
     pub(super) fn record_replacement(&mut self, w: &Writer, before: &Instance, after: &Service) {
         if (&before.service.address, before.service.port) == (&after.address, after.port) {
@@ -169,7 +209,7 @@ impl State {
         let has_checks = self
             .health
             .of(&key.node, Some(&key.id))
-            .any(|check| !check.implicit && self.replaces_heartbeat(&check.definition.id));
+            .any(|check| !check.implicit && self.replaces_heartbeat(&key, &check.definition.id));
         let Some(ttl) = ttl.filter(|_| !has_checks) else {
             self.forget_heartbeat(&key);
             return;
@@ -186,6 +226,10 @@ impl State {
             // An instance with established heartbeats keeps them when it is registered with other content.
             Some(before) if repeated || before.is_established() => {
                 (before.after_repeat(w.time, self.heartbeat_gap_min(ttl)), None)
+            }
+            // A machine gets an id of its own only after it has shown that it repeats.
+            None if self.has_got_own_id(&key) => {
+                (Heartbeat { last: w.time, repeats: HEARTBEATS_MIN, ttl }, None)
             }
             _ => (Heartbeat { last: w.time, repeats: 0, ttl }, None),
         };
@@ -211,7 +255,7 @@ impl State {
             let at = w.time.after(row.ttl);
             self.deadlines.set(DeadlineKey::Heartbeat(key), at);
         } else if self.infers_heartbeat(&key)
-            && self.catalog.instance(&key).is_some_and(|row| row.service.port != 0)
+            && (self.is_drained(&key) || self.catalog.instance(&key).is_some_and(|row| row.service.port != 0))
         {
             self.heartbeat_marks.put(key, HeartbeatMark::Lapsed);
         } else {
@@ -237,8 +281,8 @@ impl State {
 
     /// True if an instance with this check depends on it, and not on heartbeats. One that is imposed says nothing about
     /// the life of the program.
-    pub(super) fn replaces_heartbeat(&self, check: &CheckId) -> bool {
-        !(self.has(Feature::InferredHeartbeats) && (check.is_maintenance() || check.is_lost_address()))
+    pub(super) fn replaces_heartbeat(&self, key: &InstanceKey, check: &CheckId) -> bool {
+        !(self.infers_heartbeat(key) && (check.is_maintenance() || check.is_lost_address()))
     }
 
     fn infers_heartbeat(&self, key: &InstanceKey) -> bool {

@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Longest hold of a mass failure. 0 disables holding.
-    pub(crate) fn hold_limit(&self) -> Ttl {
+    pub fn hold_limit(&self) -> Ttl {
         self.settings.hold_limit.unwrap_or(limits::HOLD_LIMIT_DEFAULT)
     }
 
@@ -335,13 +335,13 @@ impl State {
 
 /// Number of failed instances, and of those with which they are compared.
 #[derive(Clone, Copy)]
-struct FailedPart {
-    failed: usize,
-    all: usize,
+pub(super) struct FailedPart {
+    pub(super) failed: usize,
+    pub(super) all: usize,
 }
 
 impl FailedPart {
-    fn is_mass(self) -> bool {
+    pub(super) fn is_mass(self) -> bool {
         self.failed >= limits::MASS_FAILURE_MIN && self.failed * 100 > self.all * limits::MASS_FAILURE_PERCENT
     }
 

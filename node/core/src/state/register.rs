@@ -192,7 +192,7 @@ impl State {
                 if owner != Some(&id) {
                     let instance = InstanceKey { node: node.clone(), id };
                     self.catalog.forget_content(&instance);
-                    if self.replaces_heartbeat(&definition.id) {
+                    if self.replaces_heartbeat(&instance, &definition.id) {
                         self.forget_heartbeat(&instance);
                     }
                 }

@@ -64,9 +64,16 @@ impl Site {
 
     /// Repeats a registration at `n1` until it is a heartbeat, and lets that lapse.
     async fn stop_heartbeat(&self) {
+        self.stop_heartbeats(1).await;
+    }
+
+    async fn stop_heartbeats(&self, instances: usize) {
         for pause in [10, 10, 10, 30] {
-            let register = Register { heartbeat: Some(Ttl::seconds(30)), ..registration("n1") };
-            propose(&self.local, Command::Register(register.into())).await;
+            for number in 0..instances {
+                let mut register = Register { heartbeat: Some(Ttl::seconds(30)), ..registration("n1") };
+                register.service.as_mut().unwrap().id = InstanceId::parse(&format!("web{number}")).unwrap();
+                propose(&self.local, Command::Register(register.into())).await;
+            }
             self.local.advance(Ttl::seconds(pause));
         }
     }
@@ -180,4 +187,28 @@ async fn an_open_port_keeps_an_instance_until_it_has_been_closed_for_about_the_t
     site.prober.say("10.0.0.1:9100", Status::Critical, "refused");
     let took = site.until(&[]).await;
     assert!((20..=31).contains(&took), "{took}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_is_borne_for_the_time_of_a_hold_if_the_port_was_open() {
+    let site = Site::with_servers(1).await;
+    site.stop_heartbeat().await;
+    sleep(Duration::from_mins(1)).await;
+    site.prober.say("10.0.0.1:9100", Status::Critical, "No response");
+    let took = site.until(&[]).await;
+    assert!((590..=611).contains(&took), "{took}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_silence_of_many_heartbeats_empties_no_service_that_has_no_other_instance() {
+    for (has_other, seconds) in [(false, 600..=611), (true, 0..=1)] {
+        let site = Site::with_servers(1).await;
+        site.prober.say("10.0.0.1:9100", Status::Critical, "No response");
+        if has_other {
+            propose(&site.local, Command::Register(registration("n1").into())).await;
+        }
+        site.stop_heartbeats(20).await;
+        let took = site.until(&vec![Status::Passing; usize::from(has_other)]).await;
+        assert!(seconds.contains(&took), "{has_other}: {took}");
+    }
 }
