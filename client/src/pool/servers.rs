@@ -67,6 +67,10 @@ pub(super) struct Servers {
 struct HostAgent {
     node: String,
     /// Address of its host when it first answered. Empty for an agent of release 0.7.0.
+    #[cfg_attr(
+        not(feature = "resolver"),
+        expect(dead_code, reason = "only the resolver compares addresses")
+    )]
     address: String,
     /// Address at which it has answered. The other addresses of its name may be those of other hosts.
     machine: Option<MachineAddress>,
@@ -149,6 +153,7 @@ impl Servers {
     }
 
     /// Address of that host.
+    #[cfg(feature = "resolver")]
     pub(super) fn host_address(&self) -> Option<&str> {
         self.agent.get().map(|agent| &*agent.address)
     }

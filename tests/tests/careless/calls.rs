@@ -53,7 +53,7 @@ pub(crate) async fn cancel(program: Arc<Program>, mut dice: Dice) {
             1..=3 => program.client(&mut dice).within(dice.patience()),
             _ => program.client(&mut dice).clone(),
         };
-        call(&program, &client, &mut dice).await;
+        Box::pin(call(&program, &client, &mut dice)).await;
         program.discard(client, &mut dice);
         program.witness.rest(dice.millis(20..200)).await;
     }
