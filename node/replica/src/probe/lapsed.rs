@@ -6,7 +6,11 @@
 //! | is silent | at the second attempt |
 //! | is silent, and was open, or a mass failure would empty the service | after the time of a hold |
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{StreamExt, stream};
 use spine_core::{
@@ -54,7 +58,7 @@ pub(super) async fn run(registry: Arc<dyn Registry>, prober: Arc<dyn Prober>) {
         {
             let state = registry.hub().newest();
             let has_silence = found.iter().any(|(_, port)| *port == PortState::Unknown);
-            let held = has_silence.then(|| state.services_of_mass_lapse()).unwrap_or_default();
+            let held = if has_silence { state.services_of_mass_lapse() } else { BTreeSet::new() };
             for (lapsed, port) in found {
                 let before = earlier.get(&lapsed.instance).copied();
                 let is_held = held.contains(&lapsed.service) || before.is_some_and(|it| it.was_open);
