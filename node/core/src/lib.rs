@@ -131,7 +131,10 @@ pub use self::{
     query::*,
     rules::{RULES_KNOWN, RULES_MIN},
     secret::{DataKey, Secret, SecretVersion},
-    state::{Batch, ExtensionBatch, ExtensionCursor, Hold, LapsedHeartbeat, State, StateMemory},
+    state::{
+        Batch, ExtensionBatch, ExtensionCursor, Hold, LapsedHeartbeat, PortAttempts, PortState, State,
+        StateMemory,
+    },
     stored::{ConfigEntry, ConfigKind, DiscoveryChain, PreparedQuery, StoredDone, StoredItem, StoredRow},
     time::{Time, Ttl, WallTime, span},
     timeline::{CountSeries, InstanceCounts},

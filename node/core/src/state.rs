@@ -64,7 +64,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     extension::{ExtensionBatch, ExtensionCursor},
-    heartbeat::LapsedHeartbeat,
+    heartbeat::{LapsedHeartbeat, PortAttempts, PortState},
     hold::Hold,
     memory::StateMemory,
 };

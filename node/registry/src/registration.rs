@@ -1,8 +1,8 @@
 //! Registration of an agent's service with its sidecar, for Consul's API and for a server's definition files.
 
 use spine_core::{
-    Command, ExistingChecks, Feature, InstanceKey, NodeName, PartialRegistration, PlanSidecar, Registration,
-    Rejection, Scope, SidecarSource, Ttl, UnstatedFields,
+    Command, ExistingChecks, Feature, InstanceId, InstanceKey, NodeName, PartialRegistration, PlanSidecar,
+    Registration, Rejection, Scope, SidecarSource, Ttl, UnstatedFields,
 };
 use spine_model::catalog::{AgentService, InvalidDefinition, Sidecar};
 
@@ -135,6 +135,11 @@ impl Agent<'_> {
         }
         Ok(converted.on(self.node.clone(), self.existing, self.heartbeat))
     }
+}
+
+/// Id that [`Agent::tell_apart`] has given the instance of a client, which names `id` from the address `peer`.
+pub fn own_id_at(registry: &dyn Registry, peer: &str, id: &InstanceId) -> Option<InstanceId> {
+    registry.hub().newest().id_meant_by(peer.parse::<std::net::SocketAddr>().ok()?.ip(), id)
 }
 
 fn refusal(invalid: InvalidDefinition) -> Error {

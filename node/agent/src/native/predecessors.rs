@@ -14,16 +14,14 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use spine_consul::offer::{CheckOffer, HostWrite};
-use spine_core::{CheckId, CheckKind, InstanceId, Service, Status, mesh::SIDECAR_SUFFIX};
+use spine_core::{
+    CheckId, CheckKind, InstanceId, Service, Status, access::is_loopback, mesh::SIDECAR_SUFFIX,
+};
 use spine_proto::v1::{self, catalog_client::CatalogClient, deregister_request::Target};
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::{
-    Cause,
-    registration::{is_loopback, is_same_address},
-    request_as,
-};
+use super::{Cause, registration::is_same_address, request_as};
 use crate::{
     grpc::Relay,
     host::{ANSWER_TIME, Host},

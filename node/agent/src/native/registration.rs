@@ -13,7 +13,7 @@ use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
 use spine_core::{
     Check, CheckDefinition, CheckDetails, CheckId, CheckKind, Command, ExistingChecks, Instance, InstanceId,
     NodeDefinition, NodeName, PartialRegistration, Register, Registration, Rejection, Service,
-    ServiceDetails, Status,
+    ServiceDetails, Status, access::is_loopback,
 };
 use spine_native::registration::decode::DecodedRegistration;
 use spine_registry::Error;
@@ -426,12 +426,6 @@ pub(super) fn sidecar_refusal(id: &InstanceId, instance: &InstanceId) -> Error {
          instance, or register it with another sidecar"
     );
     Rejection::Invalid(text.into()).into()
-}
-
-/// True if an address means another machine on each machine.
-pub(super) fn is_loopback(address: &str) -> bool {
-    address.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
-        || address.eq_ignore_ascii_case("localhost")
 }
 
 pub(super) fn is_same_address(one: &str, other: &str) -> bool {

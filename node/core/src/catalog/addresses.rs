@@ -39,6 +39,16 @@ impl AddressIndex {
         self.entries_at(address).map(|(_, _, key)| key)
     }
 
+    /// Instances of one service with an address.
+    pub(crate) fn keys_of(
+        &self,
+        address: IpAddr,
+        service: ServiceName,
+    ) -> impl Iterator<Item = &InstanceKey> {
+        let rows = self.instances.range((address, service.clone(), least_key())..).map(|(entry, ())| entry);
+        rows.take_while(move |(at, of, _)| *at == address && *of == service).map(|(.., key)| key)
+    }
+
     fn entries_at(&self, address: IpAddr) -> impl Iterator<Item = &(IpAddr, ServiceName, InstanceKey)> {
         let rows = self.instances.range((address, ServiceName::least(), least_key())..);
         rows.map(|(entry, ())| entry).take_while(move |(own, ..)| *own == address)

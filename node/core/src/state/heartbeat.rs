@@ -3,29 +3,23 @@
 //! | heartbeat | counts from | when the repeats have stopped for its TTL |
 //! |---|---|---|
 //! | [stated](crate::ServiceDetails::has_stated_heartbeat) by the client | the second repeat | the instance is removed |
-//! | inferred, with the server's default TTL | the third repeat at even gaps | it *lapses* |
+//! | inferred, with the server's default TTL | the third repeat at even gaps | it [lapses](lapse) |
 //!
 //! A living program may repeat its registration for other reasons, and then stop. So a server tries the port of a lapsed
 //! instance, and removes the instance only if that is closed. Before level 11, every heartbeat counted as stated.
-//!
-//! A registration without an id has the name of its service as one. Machines that repeat such a body at one server
-//! replace each other. Once two have each come back, the second gets an [id of its own](State::own_id).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+mod lapse;
+mod shared_id;
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, hold::FailedPart};
+pub use self::lapse::{LapsedHeartbeat, PortAttempts, PortState};
+use super::State;
 use crate::{
-    access::is_loopback,
-    catalog::{HostRowId, Instance},
-    command::{MemberStatus, Service},
+    catalog::HostRowId,
     deadline::DeadlineKey,
     feature::Feature,
-    id::{CheckId, CheckKey, Index, InstanceId, InstanceKey, NodeName, ServiceName},
+    id::{CheckId, Index, InstanceId, InstanceKey},
     replay,
     time::{Time, Ttl},
     tree::Stamped,
@@ -54,7 +48,7 @@ pub(super) struct Heartbeat {
 pub(super) enum HeartbeatMark {
     /// Gap before the last repeat.
     Pace(Ttl),
-    /// Another machine has taken the id.
+    /// Another machine has taken the [shared id](shared_id).
     Replaced {
         /// Id that the replaced instance would have of its own.
         own_id: InstanceId,
@@ -67,137 +61,7 @@ pub(super) enum HeartbeatMark {
     Lapsed,
 }
 
-/// Instance whose inferred heartbeat has stopped. It stays while its port accepts connections.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LapsedHeartbeat {
-    /// Instance.
-    pub instance: InstanceKey,
-    /// Host at which the server reaches the instance. `None` if no server can.
-    pub host: Option<Arc<str>>,
-    /// Port of the instance.
-    pub port: u16,
-    /// Time to live of the heartbeat.
-    pub ttl: Ttl,
-    /// Service of the instance, in lower case.
-    pub service: ServiceName,
-}
-
 impl State {
-    /// Lapsed instances whose ports this server has to try.
-    pub fn lapsed_heartbeats<'a>(&'a self, server: &'a NodeName) -> impl Iterator<Item = LapsedHeartbeat> {
-        let lapsed = self.heartbeat_marks.iter().filter(|(_, mark)| **mark == HeartbeatMark::Lapsed);
-        lapsed.filter(|(key, _)| self.may_end_lapsed(key)).filter_map(move |(key, _)| {
-            let row = self.catalog.instance(key)?;
-            let (prober, host) = self.way_to(row)?;
-            let ttl = self.heartbeats.get(key)?.ttl;
-            (prober == *server).then(|| LapsedHeartbeat {
-                instance: key.clone(),
-                host,
-                port: row.service.port,
-                ttl,
-                service: row.service.name.folded(),
-            })
-        })
-    }
-
-    /// Services that a [mass failure](super::hold) of heartbeats without an agent would leave without an instance.
-    pub fn services_of_mass_lapse(&self) -> BTreeSet<ServiceName> {
-        let mut overdue = BTreeMap::<_, usize>::new();
-        for (key, heartbeat) in self.heartbeats.iter() {
-            let is_overdue =
-                heartbeat.is_established() && self.time.since(heartbeat.last) > pace_max(heartbeat.ttl);
-            if is_overdue
-                && !self.is_host(&key.node)
-                && let Some(row) = self.catalog.instance(key)
-            {
-                *overdue.entry(row.service.name.folded()).or_default() += 1;
-            }
-        }
-        let is_mass =
-            FailedPart { failed: overdue.values().sum(), all: self.catalog.instances.len() }.is_mass();
-        overdue.retain(|service, count| is_mass && self.catalog.ranks_of(service).len() == *count);
-        overdue.into_keys().collect()
-    }
-
-    /// True if an instance has lapsed, and may be removed for its port. The servers can't reach a lost host, and a
-    /// maintenance would end with its instance.
-    fn may_end_lapsed(&self, key: &InstanceKey) -> bool {
-        self.has_lapsed(key)
-            && !self.is_drained(key)
-            && !(self.is_host(&key.node) && self.is_host_lost(&key.node))
-    }
-
-    fn is_drained(&self, key: &InstanceKey) -> bool {
-        self.health.of(&key.node, Some(&key.id)).any(|check| check.definition.id.is_maintenance())
-    }
-
-    /// Live server that tries the port of an instance, and the host that it connects to.
-    fn way_to(&self, row: &Instance) -> Option<(NodeName, Option<Arc<str>>)> {
-        let address = self.effective_address(&row.node, &row.service)?;
-        let is_living =
-            self.members.contains(&row.node) && self.liveness_of(&row.node).status == MemberStatus::Alive;
-        if is_loopback(&address) && is_living {
-            return Some((row.node.clone(), Some(address)));
-        }
-        let key = CheckKey { node: row.node.clone(), id: CheckId::parse(row.service.id.as_str()).ok()? };
-        let server = self.assign_to_server(&key, Index(0))?.member;
-        // A program that names the loopback interface may listen on the others, too.
-        let of_node = self.catalog.node(&row.node)?.definition.address.clone();
-        let is_reached = |host: &Arc<str>| !is_loopback(host) || self.machine_of(&server).is_none();
-        let host = [address, of_node].into_iter().find(is_reached);
-        Some((server, host))
-    }
-
-    /// Id for a registration at a server that names none, if it would otherwise go on replacing that of another machine.
-    pub fn own_id(&self, server: &NodeName, service: &Service) -> Option<InstanceId> {
-        let id = own_id(service)?;
-        let is_registered = |node: &NodeName| {
-            let row = self.catalog.instance(&InstanceKey { node: node.clone(), id: id.clone() });
-            row.is_some_and(|row| row.service.name == service.name)
-        };
-        let shared = InstanceKey { node: server.clone(), id: service.id.clone() };
-        (self.nodes_of_servers().any(is_registered) || self.replaced(&shared, self.time) == Some((&id, true)))
-            .then_some(id)
-    }
-
-    /// Instance that was recently replaced under a shared id and has none of its own yet, and whether the two alternate.
-    fn replaced(&self, shared: &InstanceKey, now: Time) -> Option<(&InstanceId, bool)> {
-        let HeartbeatMark::Replaced { own_id, last, alternates } = self.heartbeat_marks.get(shared)? else {
-            return None;
-        };
-        let own = InstanceKey { node: shared.node.clone(), id: own_id.clone() };
-        let is_expected = now.since(*last) <= pace_max(self.heartbeats.get(shared)?.ttl);
-        (is_expected && self.catalog.instance(&own).is_none()).then_some((own_id, *alternates))
-    }
-
-    fn has_got_own_id(&self, key: &InstanceKey) -> bool {
-        let row = self.catalog.instance(key).filter(|_| !self.heartbeat_marks.is_empty());
-        let shared = row.and_then(|row| InstanceId::parse(row.service.name.as_str()).ok());
-        let mark =
-            shared.and_then(|id| self.heartbeat_marks.get(&InstanceKey { node: key.node.clone(), id }));
-        matches!(mark, Some(HeartbeatMark::Replaced { own_id, alternates: true, .. }) if *own_id == key.id)
-    }
-
-    /// Records that a registration gives an instance with an inferred heartbeat another address or port.
-    pub(super) fn record_replacement(&mut self, w: &Writer, before: &Instance, after: &Service) {
-        if (&before.service.address, before.service.port) == (&after.address, after.port) {
-            return;
-        }
-        let key = before.key();
-        let Some((heartbeat, own)) = self.heartbeats.get(&key).zip(own_id(&before.service)) else { return };
-        if !self.infers_heartbeat(&key) || !self.members.contains(&key.node) {
-            return;
-        }
-        let alternates = match self.heartbeat_marks.get(&key).zip(self.replaced(&key, w.time)) {
-            // With more than two machines, the first one that was replaced is awaited.
-            Some((_, (awaited, _))) if Some(awaited) != own_id(after).as_ref() => return,
-            Some((HeartbeatMark::Replaced { last, .. }, _)) => w.time.since(*last) >= pace_min(heartbeat.ttl),
-            _ => false,
-        };
-        let mark = HeartbeatMark::Replaced { own_id: own, last: heartbeat.last, alternates };
-        self.heartbeat_marks.put(key, mark);
-    }
-
     /// Records a registration with this time to live. `repeated` is true if it equals the one before.
     pub(super) fn record_heartbeat(
         &mut self,
@@ -262,21 +126,6 @@ impl State {
             self.remove_expired_instance(w, &key);
             self.remove_node_if_unused(w, &key.node);
         }
-    }
-
-    /// Removes a lapsed instance whose port is closed. Returns false if it has registered again meanwhile,
-    /// or its host was lost.
-    pub(super) fn remove_lapsed_instance(&mut self, w: &mut Writer, key: &InstanceKey) -> bool {
-        let may_end = self.may_end_lapsed(key);
-        if may_end {
-            self.remove_expired_instance(w, key);
-            self.remove_node_if_unused(w, &key.node);
-        }
-        may_end
-    }
-
-    pub(super) fn has_lapsed(&self, key: &InstanceKey) -> bool {
-        self.heartbeat_marks.get(key) == Some(&HeartbeatMark::Lapsed)
     }
 
     /// True if an instance with this check depends on it, and not on heartbeats. One that is imposed says nothing about
@@ -351,12 +200,6 @@ fn pace_min(ttl: Ttl) -> Ttl {
 /// Longest gap between inferred heartbeats: half of the TTL, and time for the request.
 fn pace_max(ttl: Ttl) -> Ttl {
     Ttl(ttl.0 / 2 + ttl.0 / 30)
-}
-
-/// Id that tells an instance from others of its service. `None` unless it has the default id.
-fn own_id(Service { id, name, address, port, .. }: &Service) -> Option<InstanceId> {
-    let own = || InstanceId::parse(&format!("{name}-{address}-{port}")).ok();
-    (id.as_str() == name.as_str() && !address.is_empty()).then(own).flatten()
 }
 
 impl Stamped for Heartbeat {

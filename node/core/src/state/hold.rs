@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Longest hold of a mass failure. 0 disables holding.
-    pub fn hold_limit(&self) -> Ttl {
+    pub(crate) fn hold_limit(&self) -> Ttl {
         self.settings.hold_limit.unwrap_or(limits::HOLD_LIMIT_DEFAULT)
     }
 

@@ -102,13 +102,14 @@ impl State {
         self.presumption(check, instance).or_else(|| {
             let aliased =
                 InstanceKey { node: check.aliased_node()?.clone(), id: check.details.alias_service.clone()? };
-            if !(is_proxy || self.is_held_with_host(instance) || self.health.is_silent_host(&instance.node)) {
+            let counts =
+                is_proxy || self.is_held_with_host(instance) || self.health.is_silent_host(&instance.node);
+            if check.status != Status::Critical || !counts {
                 return None;
             }
             let checks =
                 self.health.of(&aliased.node, Some(&aliased.id)).chain(self.health.of(&aliased.node, None));
-            let critical =
-                checks.filter(|copied| check.status == Status::Critical && copied.status == Status::Critical);
+            let critical = checks.filter(|copied| copied.status == Status::Critical);
             critical.map(|copied| self.presumption(copied, &aliased)).reduce(Option::and).flatten()
         })
     }

@@ -21,7 +21,7 @@ pub(super) fn report(
     })
 }
 
-/// `probed_beside NODE CHECK`, `lapsed`, and `own_id` with the arguments of `register`.
+/// `probed_beside NODE CHECK`, `lapsed`, `meant_by ADDRESS ID`, and `own_id` with the arguments of `register`.
 pub(super) fn answer(
     state: &State,
     word: &str,
@@ -34,6 +34,10 @@ pub(super) fn answer(
             servers.map_or("any server".into(), |all| {
                 format!("{:?}", all.iter().map(|it| it.name.as_str()).collect::<Vec<_>>())
             })
+        }
+        "meant_by" => {
+            let (sender, id) = (pos(args)?.parse()?, spine_core::InstanceId::parse(pos(args)?)?);
+            state.id_meant_by(sender, &id).unwrap_or(id).to_string()
         }
         "lapsed" => {
             let tried = state.members().flat_map(|server| {

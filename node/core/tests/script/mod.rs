@@ -139,7 +139,7 @@ impl Script {
                 let report = machines::report(&self.state, name, args)?;
                 Ok(report.map_or("no report".into(), |report| self.apply(vec![Request::internal(report)])))
             }
-            "probed_beside" | "lapsed" | "own_id" => machines::answer(&self.state, name, args),
+            "probed_beside" | "lapsed" | "own_id" | "meant_by" => machines::answer(&self.state, name, args),
             "held" => Ok(format!("{:?}", self.state.hold())),
             "clients_session" => {
                 let checked = self.state.check_clients_session(SessionId(pos(args)?.parse()?));

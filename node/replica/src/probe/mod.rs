@@ -45,6 +45,7 @@ pub use self::{
     options::ProbeOptions,
     scheduler::{OUTPUT_REPORT_INTERVAL, Probes},
 };
+pub use spine_core::PortState;
 use spine_net::DialError;
 pub use spine_net::{Denied, Guard};
 
@@ -64,17 +65,6 @@ pub trait Prober: Send + Sync + 'static {
     async fn connect(&self, _address: SocketAddr) -> PortState {
         PortState::Unknown
     }
-}
-
-/// Result of opening a TCP connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PortState {
-    /// The connection was accepted.
-    Open,
-    /// The connection was refused.
-    Closed,
-    /// The machine wasn't reached, or this server may not connect to it.
-    Unknown,
 }
 
 /// Runs probes on other servers. The scheduler's tests have their own implementation.

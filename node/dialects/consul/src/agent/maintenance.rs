@@ -18,7 +18,7 @@ pub(crate) const PARAMETER: &str = "keep-maintenance";
 
 /// Enables or disables maintenance mode of an instance.
 pub(crate) async fn service(call: Call) -> HandlerResult {
-    let id = InstanceId::parse(&call.name_or(Failure::MissingServiceId)?)?;
+    let id = call.meant_instance()?;
     let enable = enable(&call.params)?;
     let called = InstanceKey { node: call.node()?, id };
     let meant = call.query_local(&FindInstance(called.clone())).await??;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use spine_core::{
     Answer, Command, Deregister, Endpoint, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey,
-    Interest, NodeServices, Outcome, Service, ServiceName, Status, Target,
+    Interest, NodeServices, Outcome, Scope, Service, ServiceName, Status, Target,
 };
 use spine_model::{Reader, catalog::ServiceBody};
 use spine_registry::{
     reach::outages,
     read::Read,
-    registration::{Agent, Registered},
+    registration::{Agent, Registered, own_id_at},
     registry::{Consistency, Error},
     view::View,
 };
@@ -98,6 +98,13 @@ impl Call {
         warning.map(|text| (WARNING, text)).into_iter().collect()
     }
 
+    /// ID of the instance that the path names. A program that has got an ID of its own still names its service.
+    pub(super) fn meant_instance(&self) -> Result<InstanceId, Failure> {
+        let id = InstanceId::parse(&self.name_or(Failure::MissingServiceId)?)?;
+        let sender = self.peer.as_deref().filter(|_| self.scope() == Scope::Servers);
+        Ok(sender.and_then(|sender| own_id_at(self.registry(), sender, &id)).unwrap_or(id))
+    }
+
     /// Instance that a registration is about to replace.
     fn present_instance(&self, service: &Service) -> Option<Endpoint> {
         let key = InstanceKey { node: self.node().ok()?, id: service.id.clone() };
@@ -126,7 +133,7 @@ fn healthy_elsewhere(present: &Endpoint, service: &Service) -> Option<HeaderValu
 
 /// Removes a service with its checks.
 pub(crate) async fn deregister(call: Call) -> HandlerResult {
-    let id = InstanceId::parse(&call.name_or(Failure::MissingServiceId)?)?;
+    let id = call.meant_instance()?;
     let node = call.node()?;
     let deregister = Deregister { node, target: Target::Instance(id.clone()), scope: call.scope() };
     if is_clusters_service(&id) {
