@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 
 use rand::seq::IndexedRandom;
 
-use super::{EDGE, WATCHED, WATCHED_AT_START, WATCHED_PAST_CONTACT, WATCHED_PAST_LEASE, Week};
+use super::{EDGE, WATCHED, WATCHED_AT_START, WATCHED_PAST_LEASE, Week};
 use crate::{
     db::fake_clock::FakeClock,
     history::InstanceState,
@@ -58,7 +58,7 @@ impl Week {
         }
         let ids = self.instances.on_hosts(&host);
         self.instances.set_reachable(&ids, false);
-        self.watch(WATCHED_PAST_CONTACT);
+        self.watch(WATCHED_PAST_LEASE);
         self.fleet.site.matrix().heal();
         self.instances.set_reachable(&ids, true);
     }
