@@ -128,10 +128,10 @@ impl State {
     /// Live server that tries the port of an instance, and the host that it connects to.
     fn way_to(&self, row: &Instance) -> Option<(NodeName, Option<Arc<str>>)> {
         let address = self.effective_address(&row.node, &row.service)?;
-        let is_living =
-            self.members.contains(&row.node) && self.liveness_of(&row.node).status == MemberStatus::Alive;
-        if is_loopback(&address) && is_living {
-            return Some((row.node.clone(), Some(address)));
+        if is_loopback(&address) && self.members.contains(&row.node) {
+            // While that server restarts, no other one can tell whether the program lives.
+            let is_alive = self.liveness_of(&row.node).status == MemberStatus::Alive;
+            return is_alive.then(|| (row.node.clone(), Some(address)));
         }
         let key = CheckKey { node: row.node.clone(), id: CheckId::parse(row.service.id.as_str()).ok()? };
         let server = self.assign_to_server(&key, Index(0))?.member;

@@ -22,7 +22,9 @@ impl State {
         let mut at_sender = self.catalog.by_address.keys_of(sender.to_canonical(), name);
         let only =
             at_sender.next().filter(|key| self.is_servers_node(&key.node) && at_sender.next().is_none())?;
-        let only = &self.catalog.instance(only)?.service;
+        // A program with a check may have chosen an id of the same form.
+        let is_inferred = self.lives_by_heartbeats(only) && self.infers_heartbeat(only);
+        let only = &self.catalog.instance(only).filter(|_| is_inferred)?.service;
         id_by_address(only).filter(|own| *own == only.id)
     }
 
