@@ -106,7 +106,7 @@ impl State {
         })
     }
 
-    /// Services that a [mass failure](super::hold) of heartbeats without an agent would leave without an instance.
+    /// Services that a [mass failure](crate::state::hold) of heartbeats without an agent would leave without an instance.
     pub fn services_of_mass_lapse(&self) -> BTreeSet<ServiceName> {
         let mut overdue = BTreeMap::<_, usize>::new();
         for (key, heartbeat) in self.heartbeats.iter() {
