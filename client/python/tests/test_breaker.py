@@ -1,86 +1,57 @@
-"""Tests of the circuit breaker of one instance, with a simulated clock."""
+"""Runs the cases for circuit breakers that the Rust client runs too. Their file explains the lines."""
+
+from pathlib import Path
 
 import pytest
 
-from hms_spine.breaker import Breaker, BreakerPolicy
+from hms_spine import BreakerPolicy, CircuitOpen
+from hms_spine.instance import Check, Instance
+from hms_spine.service import Service, _Call, _Verdict
+
+CASES = (Path(__file__).parents[2] / "tests/breaker.txt").read_text().split("\ncase ")[1:]
+VERDICTS = {"succeeds": _Verdict.SUCCESS, "fails": _Verdict.FAILURE, "dropped": _Verdict.NONE}
 
 
-def failing(breaker: Breaker, times: int, now: float = 0.0) -> None:
-    for _ in range(times):
-        breaker.failed(breaker.begin(now), now)
+def instance(listed: str) -> Instance:
+    name, _, state = listed.partition("=")
+    return Instance("n1", name, name, None, (), int(state != "0"), (Check(state != "critical", 3),))
 
 
-@pytest.fixture
-def breaker() -> Breaker:
-    return Breaker(BreakerPolicy(failures=3, rest=30.0))
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.partition("\n")[0])
+def test_a_case_of_both_clients(case: str) -> None:
+    head, *lines = case.strip().splitlines()
+    policy = BreakerPolicy(failures=int(head.split()[0]), rest=float(head.split()[1]))
+    service = Service("photo", policy, lambda: float(second))
+    hanging: list[_Call] = []
 
+    def call(result: str, at: str | None = None) -> str | None:
+        """Returns the instance of a call. With `at`, the others succeed."""
+        try:
+            begun = service._begin(None)
+        except CircuitOpen:
+            return None
+        if result == "hangs":
+            hanging.append(begun)
+        else:
+            service._end(begun, VERDICTS[result if at in (None, begun.url) else "succeeds"])
+        return begun.url
 
-def test_three_failures_in_a_row_open_it(breaker: Breaker) -> None:
-    failing(breaker, 2)
-    assert breaker.is_closed
-    failing(breaker, 1)
-    assert not breaker.is_closed
-
-
-def test_a_success_in_between_begins_the_row_anew(breaker: Breaker) -> None:
-    """Only failures in a row count."""
-    failing(breaker, 2)
-    breaker.succeeded(breaker.begin(0.0))
-    failing(breaker, 2)
-    assert breaker.is_closed
-
-
-def test_it_rests_and_then_awaits_one_probe(breaker: Breaker) -> None:
-    assert not breaker.awaits_probe(0.0), "a closed breaker needs no probe"
-    failing(breaker, 3, now=100.0)
-    assert not breaker.awaits_probe(129.9)
-    assert breaker.awaits_probe(130.0)
-    breaker.begin(130.0)
-    assert not breaker.awaits_probe(130.0), "only one probe at a time"
-
-
-def test_a_probe_that_succeeds_closes_it(breaker: Breaker) -> None:
-    failing(breaker, 3)
-    breaker.succeeded(breaker.begin(30.0))
-    failing(breaker, 2, now=30.0)
-    assert breaker.is_closed, "earlier failures no longer count"
-
-
-def test_a_probe_that_fails_opens_it_for_another_rest(breaker: Breaker) -> None:
-    failing(breaker, 3)
-    failing(breaker, 1, now=30.0)
-    assert not breaker.awaits_probe(59.9)
-    assert breaker.awaits_probe(60.0)
-
-
-def test_a_probe_that_is_abandoned_lets_another_one_through(breaker: Breaker) -> None:
-    failing(breaker, 3)
-    breaker.abandoned(breaker.begin(30.0), 31.0)
-    assert breaker.awaits_probe(31.0)
-
-
-def test_a_probe_that_never_ends_is_lost_after_a_rest(breaker: Breaker) -> None:
-    failing(breaker, 3)
-    lost_probe = breaker.begin(30.0)
-    assert not breaker.awaits_probe(59.9)
-    assert breaker.awaits_probe(60.0)
-    next_probe = breaker.begin(60.0)
-    breaker.succeeded(lost_probe)
-    assert not breaker.is_closed, "the result of a lost probe is ignored"
-    breaker.succeeded(next_probe)
-    assert breaker.is_closed
-
-
-def test_calls_of_an_earlier_period_tell_nothing(breaker: Breaker) -> None:
-    """A result is ignored if the breaker has changed its state since the call began."""
-    old_periods = [breaker.begin(0.0) for _ in range(4)]
-    failing(breaker, 3)
-    breaker.succeeded(old_periods[0])
-    assert not breaker.is_closed, "a call that began before the failures does not close it"
-    breaker.succeeded(breaker.begin(30.0))
-    for period in old_periods[1:]:
-        breaker.failed(period, 30.0)
-    assert breaker.is_closed, "failures of such calls do not open it again"
+    for line in lines:
+        second, *words = line.split()
+        match words:
+            case ["listed", *listed]:
+                service.learn([instance(each) for each in listed])
+            case ["opens", name]:
+                for _ in range(policy.failures):
+                    assert any(call("fails", at=name) == name for _ in range(100)), line
+            case ["call", name, result]:
+                assert call(result) == name, line
+            case ["late", result]:
+                service._end(hanging.pop(0), VERDICTS[result])
+            case ["serving", *names]:
+                assert {call("succeeds") for _ in range(100)} == (set(names) or {None}), line
+            case _:
+                pytest.fail(f"{line} is no step")
 
 
 @pytest.mark.parametrize("wrong", [{"failures": 0}, {"rest": -1.0}])

@@ -70,15 +70,6 @@ def test_a_probe_closes_it(service: Service, clock: Clock) -> None:
     assert service.choose().url == url
 
 
-def test_the_others_take_the_share_of_one_that_fails(service: Service, clock: Clock) -> None:
-    """Other instances get the calls while a breaker is open."""
-    service.learn([instance(1), instance(2)])
-    _fail_first(service)
-    assert {call(service) for _ in range(40)} == {"http://h:2"}
-    clock.now += 30.0
-    assert {call(service) for _ in range(40)} == {"http://h:1", "http://h:2"}
-
-
 def test_the_next_call_is_the_probe_whatever_the_weights(service: Service, clock: Clock) -> None:
     service.learn([instance(1), instance(2)])
     _fail_first(service)
@@ -87,19 +78,6 @@ def test_the_next_call_is_the_probe_whatever_the_weights(service: Service, clock
     with service.call() as probed:
         assert probed == "http://h:1"
         assert call(service) == "http://h:2", "only one probe at a time"
-
-
-def test_a_probe_that_never_ends_keeps_nobody_out(service: Service, clock: Clock) -> None:
-    """Another call becomes the probe if the first probe has no result in time."""
-    service.learn([instance(1)])
-    for _ in range(3):
-        call(service, OSError())
-    clock.now += 30.0
-    with service.call() as hanging_url:
-        assert call(service).startswith("'photo'")
-        clock.now += 30.0
-        assert call(service) == hanging_url
-    assert call(service) == hanging_url
 
 
 def test_a_lookup_tells_nothing_and_is_no_probe(service: Service, clock: Clock) -> None:
@@ -130,35 +108,6 @@ def test_checks_that_fail_are_told_apart_from_calls_that_fail(service: Service) 
     with pytest.raises(CircuitOpen) as refused:
         service.choose()
     assert type(refused.value) is CircuitOpen
-
-
-def test_an_open_circuit_does_not_send_calls_to_where_none_should_go(service: Service) -> None:
-    """An instance of weight 0 gets no calls, even if all other breakers are open."""
-    service.learn([instance(1), instance(2, weight=0)])
-    for _ in range(3):
-        call(service, OSError())
-    assert call(service) == "'photo' temporarily unavailable (3/3 failures)"
-
-
-def test_a_check_that_passes_again_closes_it(service: Service) -> None:
-    service.learn([instance(1)])
-    for _ in range(3):
-        call(service, OSError())
-    service.learn([instance(1)])
-    assert call(service).startswith("'photo'"), "only a change to passing closes the breaker"
-    service.learn([instance(1, passing=False)])
-    service.learn([instance(1)])
-    assert call(service) == "http://h:1"
-
-
-def test_an_instance_that_left_and_came_back_begins_anew(service: Service) -> None:
-    """An instance that is registered again gets a new breaker."""
-    service.learn([instance(1)])
-    for _ in range(3):
-        call(service, OSError())
-    service.learn([])
-    service.learn([instance(1)])
-    assert call(service) == "http://h:1"
 
 
 @pytest.mark.parametrize("told_nothing", [KeyboardInterrupt, asyncio.CancelledError])

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    fmt, io, iter,
+    fmt, iter,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
     time::Duration,
@@ -15,7 +15,7 @@ use http_body_util::BodyExt;
 use spine_proto::framing;
 use tokio::time::{Instant, timeout_at};
 use tonic::{
-    Code, ConnectError, Status, TimeoutExpired,
+    Code, Status, TimeoutExpired,
     body::Body,
     transport::{Channel, Endpoint},
 };
@@ -55,9 +55,8 @@ pub(super) fn plain(address: &str) -> Option<Endpoint> {
 ///
 /// | event | the request | the instance's breaker |
 /// |---|---|---|
-/// | there is no connection, so nothing was sent | goes to another instance | counts a failure; if the connection was refused, it pauses for at most 1 s |
-/// | the connection breaks before the first message | fails | counts a failure, and pauses for at most 1 s, unless the request was a probe |
-/// | the response is `UNAVAILABLE` without a message | fails | counts a failure |
+/// | there is no connection, so nothing was sent | goes to another instance | counts a failure |
+/// | the connection breaks before the first message, or the response is `UNAVAILABLE` without one | fails | counts a failure |
 /// | the caller's timeout passes, or it cancels, before a response; or the server answers `CANCELLED` or `DEADLINE_EXCEEDED` without a message | ends | counts a failure if the instance has answered nothing for twice the time of the service's slow responses, and for at least 50 ms. The last instance stays in use |
 /// | no instance may get the request | ends as `UNAVAILABLE`, with the text of [`NoTarget`] | |
 ///
@@ -265,16 +264,11 @@ impl Drop for PendingRequest {
 }
 
 fn outcome_of_error(error: &(dyn Error + 'static)) -> Outcome {
-    let causes = || iter::successors(Some(error), |&error| error.source());
-    let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    if causes().any(<dyn Error>::is::<TimeoutExpired>) {
+    let mut causes = iter::successors(Some(error), |&error| error.source());
+    if causes.any(<dyn Error>::is::<TimeoutExpired>) {
         RequestOutcome::Unanswered
-    } else if causes().filter_map(<dyn Error>::downcast_ref).any(is_refusal) {
-        |_| RequestOutcome::Refused
-    } else if causes().any(<dyn Error>::is::<ConnectError>) {
-        |_| RequestOutcome::Failure
     } else {
-        |_| RequestOutcome::Broken
+        |_| RequestOutcome::Failure
     }
 }
 
@@ -302,7 +296,7 @@ fn with_outcome_report(pick: Pick, body: Body) -> Body {
         frame
     });
     Body::new(body.map_err(move |error| {
-        tell_of_error(|_| RequestOutcome::Broken);
+        tell_of_error(|_| RequestOutcome::Failure);
         error
     }))
 }

@@ -19,7 +19,7 @@ use rand::{
     distr::{Distribution, weighted::WeightedIndex},
     seq::IndexedRandom,
 };
-use spine_proto::v1::ResolvedTarget;
+use spine_proto::v1::{ResolvedTarget, Status};
 
 use super::{
     breaker::{Breaker, BreakerPolicy, Generation},
@@ -77,10 +77,6 @@ pub(crate) enum RequestOutcome {
     /// A response arrived after this time.
     Success(Duration),
     Failure,
-    /// The instance refused the connection. A probe costs no request then, so it may follow soon.
-    Refused,
-    /// The connection broke, as it does when the instance restarts.
-    Broken,
     /// The caller's deadline passed, or it cancelled the request, after this time without a response.
     Unanswered(Duration),
     Unknown,
@@ -98,14 +94,15 @@ impl Balancer {
         }
     }
 
-    /// Replaces the instances. One that was there before at the same address keeps its breaker.
+    /// Replaces the instances. One that was there before at the same address keeps its breaker, unless its checks
+    /// have recovered.
     pub(crate) fn replace(&mut self, targets: impl IntoIterator<Item = ResolvedTarget>) {
         let mut before = std::mem::take(&mut self.candidates);
         let mut candidates: Vec<Candidate> = targets.into_iter().map(Candidate::new).collect();
         candidates.sort_by(|a, b| order(&a.target, &b.target));
         candidates.dedup_by(|a, b| order(&a.target, &b.target).is_eq());
         for candidate in &mut candidates {
-            if let Some(known) = find(&before, &candidate.target) {
+            if let Some(known) = find_unrecovered(&before, &candidate.target) {
                 candidate.breaker = std::mem::take(&mut before[known].breaker);
                 candidate.answered_at = before[known].answered_at;
             }
@@ -120,7 +117,7 @@ impl Balancer {
             let Some(target) = after.as_ref().or(before.as_ref()) else { continue };
             let place = self.candidates.binary_search_by(|candidate| order(&candidate.target, target));
             match (place, after) {
-                (Ok(at), Some(after)) if find(&self.candidates, &after).is_some() => {
+                (Ok(at), Some(after)) if find_unrecovered(&self.candidates, &after).is_some() => {
                     self.candidates[at].target = after.into();
                 }
                 (Ok(at), Some(after)) => self.candidates[at] = Candidate::new(after),
@@ -146,9 +143,7 @@ impl Balancer {
         now: Instant,
         rng: &mut impl Rng,
     ) -> Result<(Arc<ResolvedTarget>, Generation), NoCandidate> {
-        if self.probe_at.is_some_and(|due| due <= now)
-            && let Some(probe) = self.probe(now)
-        {
+        if let Some(probe) = self.probe(now) {
             return Ok(probe);
         }
         let at = match (&self.chances, self.closed.len(), self.probe_at) {
@@ -200,30 +195,25 @@ impl Balancer {
         if is_hung && self.closed == [at] {
             // One of the others may have recovered, or may have been skipped by mistake.
             for candidate in &mut self.candidates {
-                candidate.breaker.end_pause(now);
+                candidate.breaker.end_pause();
             }
             return self.arrange();
         }
         let Candidate { breaker, answered_at, .. } = &mut self.candidates[at];
-        let before = (breaker.is_closed(), breaker.probe_at());
-        let briefly = self.policy.with_short_pause();
+        let before = breaker.probe_at(false);
         match outcome {
             RequestOutcome::Success(took) => {
                 *answered_at = Some(now);
                 self.slow_response = Some(took.max(self.slow_response.unwrap_or_default() / 8 * 7));
                 breaker.succeeded(generation);
             }
-            RequestOutcome::Broken if breaker.is_closed() => breaker.failed(generation, now, briefly),
-            RequestOutcome::Failure | RequestOutcome::Broken => breaker.failed(generation, now, self.policy),
+            RequestOutcome::Failure => breaker.failed(generation, now, self.policy),
             RequestOutcome::Unanswered(_) if is_hung => breaker.failed(generation, now, self.policy),
-            RequestOutcome::Unanswered(_) if breaker.is_closed() => {}
-            // Without a pause, each request of an impatient caller would be a probe of this instance.
-            RequestOutcome::Refused | RequestOutcome::Unanswered(_) => {
-                breaker.failed(generation, now, briefly);
-            }
-            RequestOutcome::Unknown => breaker.abandoned(generation, now),
+            // If this ended the pause, each request of an impatient caller would be a probe of this instance.
+            RequestOutcome::Unanswered(_) => {}
+            RequestOutcome::Unknown => breaker.abandoned(generation),
         }
-        if before != (breaker.is_closed(), breaker.probe_at()) {
+        if before != breaker.probe_at(false) {
             self.arrange();
         }
     }
@@ -239,15 +229,16 @@ impl Balancer {
         self.candidates.iter().map(|candidate| &candidate.target)
     }
 
+    /// Starts the probe that has been due longest, so that rare requests probe each instance in turn.
     fn probe(&mut self, now: Instant) -> Option<(Arc<ResolvedTarget>, Generation)> {
-        let policy = self.policy;
-        let found = self.candidates.iter_mut().find_map(|candidate| {
-            let due = candidate.probe_at().is_some_and(|due| due <= now);
-            let generation = due.then(|| candidate.breaker.enter(now, policy))??;
-            Some((candidate.target.clone(), generation))
-        });
+        let due = self.probe_at.filter(|due| *due <= now)?;
+        let all_open = self.closed.is_empty();
+        let Candidate { target, breaker, .. } =
+            self.candidates.iter_mut().find(|candidate| candidate.probe_at(all_open) == Some(due))?;
+        breaker.probe(now, all_open, self.policy);
+        let probe = (target.clone(), breaker.generation());
         self.arrange();
-        found
+        Some(probe)
     }
 
     /// Recomputes the derived fields after a breaker or the instances have changed.
@@ -259,7 +250,8 @@ impl Balancer {
         let weights = self.closed.iter().map(|&at| u64::from(self.candidates[at].target.weight));
         // `None` if there are no instances, or none with a weight.
         self.chances = WeightedIndex::new(weights).ok();
-        self.probe_at = self.candidates.iter().filter_map(Candidate::probe_at).min();
+        let all_open = self.closed.is_empty();
+        self.probe_at = self.candidates.iter().filter_map(|candidate| candidate.probe_at(all_open)).min();
     }
 }
 
@@ -269,8 +261,8 @@ impl Candidate {
     }
 
     /// Time of the next probe; `None` while requests pass, and for an instance without a share.
-    fn probe_at(&self) -> Option<Instant> {
-        self.breaker.probe_at().filter(|_| self.has_share)
+    fn probe_at(&self, all_open: bool) -> Option<Instant> {
+        self.breaker.probe_at(all_open).filter(|_| self.has_share)
     }
 }
 
@@ -284,6 +276,15 @@ fn find(candidates: &[Candidate], target: &ResolvedTarget) -> Option<usize> {
     let there = &candidates[at].target;
     (there.address == target.address && there.port == target.port).then_some(at)
 }
+
+/// The same, unless the instance has gone from warning to passing. A critical one has no entry.
+fn find_unrecovered(candidates: &[Candidate], target: &ResolvedTarget) -> Option<usize> {
+    find(candidates, target)
+        .filter(|&at| candidates[at].target.status == target.status || target.status() != Status::Passing)
+}
+
+#[cfg(test)]
+mod cases;
 
 #[cfg(test)]
 mod tests {
@@ -345,32 +346,11 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_instance_gets_no_requests_until_its_probe_succeeds() {
-        let mut balancer = of(&[("a", 1_000), ("b", 1), ("idle", 0)]);
-        let now = Instant::now();
-        assert_eq!(fail(&mut balancer, now, 3), ["a", "a", "a"]);
-        assert_eq!(shares(&mut balancer, 100), BTreeMap::from([("b".into(), 100)]));
-        let due = now + BreakerPolicy::default().pause;
-        let mut rng = StdRng::seed_from_u64(7);
-        // The probe is sent first, and only one.
-        let (probed, generation) = balancer.pick(due, &mut rng).unwrap();
-        assert_eq!(probed.id, "a");
-        assert_eq!(balancer.pick(due, &mut rng).unwrap().0.id, "b");
-        balancer.ended(&probed, generation, RequestOutcome::Success(Duration::ZERO), due);
-        assert!(shares(&mut balancer, 100)["a"] > 90);
-    }
-
-    #[test]
     fn with_all_breakers_open_the_time_of_the_next_probe_is_returned() {
         let mut balancer = of(&[("a", 1), ("idle", 0)]);
         let (now, mut rng) = (Instant::now(), StdRng::seed_from_u64(7));
         fail(&mut balancer, now, 3);
-        let due = now + BreakerPolicy::default().pause;
-        assert_eq!(balancer.pick(now, &mut rng).unwrap_err(), NoCandidate::Open(due));
-        let (probed, generation) = balancer.pick(due, &mut rng).unwrap();
-        let later = due + Duration::from_secs(1);
-        balancer.ended(&probed, generation, RequestOutcome::Unknown, later);
-        assert!(balancer.pick(later, &mut rng).is_ok(), "what was given up makes room for the next");
+        assert_eq!(balancer.pick(now, &mut rng).unwrap_err(), NoCandidate::Open(now + millis(1_000)));
         assert_eq!(of(&[]).pick(now, &mut rng).unwrap_err(), NoCandidate::Empty);
     }
 
@@ -383,7 +363,7 @@ mod tests {
         assert_eq!(tried[0].id, "b");
         assert!(balancer.pick_other(&tried, AllOpen::Fail, &mut rng).is_none());
         for outcome in [RequestOutcome::Failure, RequestOutcome::Success(Duration::ZERO)] {
-            assert_eq!(balancer.probe_at, Some(now + BreakerPolicy::default().pause));
+            assert_eq!(balancer.probe_at, Some(now + millis(1_000)));
             let (probed, generation) = balancer.pick_other(&tried, AllOpen::GoOn, &mut rng).unwrap();
             assert_eq!(probed.id, "a");
             balancer.ended(&probed, generation, outcome, now);
@@ -403,15 +383,6 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_whose_weight_became_0_gets_no_probe() {
-        let (mut balancer, now) = (of(&[("a", 1)]), Instant::now());
-        fail(&mut balancer, now, 3);
-        balancer.replace([target("a", 0), target("b", 1)]);
-        let due = now + BreakerPolicy::default().pause;
-        assert_eq!(balancer.pick(due, &mut StdRng::seed_from_u64(7)).unwrap().0.id, "b");
-    }
-
-    #[test]
     fn only_a_long_wait_at_a_silent_instance_counts_and_never_against_the_last_one() {
         let (mut balancer, start) = (of(&[("a", 1), ("b", 1)]), Instant::now());
         let unanswered = |waited| RequestOutcome::Unanswered(millis(waited));
@@ -424,7 +395,7 @@ mod tests {
         end(&mut balancer, "a", unanswered(1_001), now, 9);
         assert_eq!(balancer.closed, [0, 1], "it has answered another request meanwhile");
         end(&mut balancer, "a", unanswered(200), now, 3);
-        assert_eq!((&*balancer.closed, balancer.probe_at), (&[1][..], Some(now + millis(30_000))));
+        assert_eq!((&*balancer.closed, balancer.probe_at), (&[1][..], Some(now + millis(1_000))));
         end(&mut balancer, "b", unanswered(200), now, 9);
         assert_eq!((&*balancer.closed, balancer.probe_at), (&[1][..], Some(now)));
 
@@ -435,16 +406,20 @@ mod tests {
     }
 
     #[test]
-    fn a_restarting_instance_is_probed_after_a_second() {
-        let (mut balancer, mut now) = (of(&[("a", 1)]), Instant::now());
-        let mut rng = StdRng::seed_from_u64(7);
-        end(&mut balancer, "a", RequestOutcome::Broken, now, 3);
-        for outcome in [RequestOutcome::Refused, RequestOutcome::Broken] {
-            now += millis(1_000);
-            let (probed, generation) = balancer.pick(now, &mut rng).unwrap();
-            balancer.ended(&probed, generation, outcome, now);
+    fn a_warning_that_ends_closes_the_breaker() {
+        let with = |status: Status| ResolvedTarget { status: status.into(), ..target("a", 1) };
+        let updates: [fn(&mut Balancer, ResolvedTarget); 2] = [
+            |balancer, target| balancer.replace([target]),
+            |balancer, target| balancer.change(vec![TargetChange { before: None, after: Some(target) }]),
+        ];
+        for update in updates {
+            let mut balancer = of(&[("a", 1)]);
+            fail(&mut balancer, Instant::now(), 3);
+            update(&mut balancer, with(Status::Warning));
+            assert!(balancer.closed.is_empty());
+            update(&mut balancer, with(Status::Passing));
+            assert_eq!(balancer.closed, [0]);
         }
-        assert_eq!(balancer.probe_at, Some(now + millis(30_000)), "a probe that breaks has cost a request");
     }
 
     #[test]

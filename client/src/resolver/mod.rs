@@ -19,8 +19,9 @@
 //!
 //! [`Resolver::pick`] chooses by weight among the instances whose checks are passing, or also warning with
 //! [`ResolverBuilder::include_warning`]. The caller reports the outcome of the request with [`Pick::report`].
-//! An instance that fails three times in a row gets no requests for 30 seconds, whatever its checks say
-//! ([`BreakerPolicy`]). It then gets one request as a probe.
+//! An instance that fails three times in a row gets no more requests, until its checks recover or a probe
+//! succeeds. One request is a probe after 1 s, and the pause doubles up to 30 s ([`BreakerPolicy`]). It stays at
+//! 1 s while no other instance can take the requests.
 //!
 //! A resolver without a version follows a split between versions, as `spine split` makes one: each version
 //! gets its share, and [`Resolver::targets`] has the weights for that.
@@ -113,7 +114,7 @@ impl ResolverBuilder {
         self
     }
 
-    /// Configures the circuit breakers. Default: 30 s without requests after three failures in a row.
+    /// Configures the circuit breakers. Default: three failures in a row, and at most 30 s between probes.
     pub fn breaker(mut self, policy: BreakerPolicy) -> Self {
         self.breaker = policy;
         self

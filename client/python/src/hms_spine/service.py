@@ -115,8 +115,8 @@ class Service:
         probe is returned only if there is no other.
         """
         with self._lock:
-            healthy = self._healthy(version)
-            return self._choose_closed(healthy) or self._awaiting_probe(healthy, self._clock()) or self._raise_open()
+            closed, opened = self._candidates(version)
+            return choose(closed) if closed else self._awaiting_probe(opened, all_open=True) or self._raise_open()
 
     @contextmanager
     def call(self, version: str | None = None) -> Iterator[str]:
@@ -144,11 +144,13 @@ class Service:
     def _begin(self, version: str | None, accepts: Callable[[str], bool] = lambda _: True) -> _Call:
         """Chooses an instance whose URL `accepts` allows. The caller must pass the call to `_end`."""
         with self._lock:
-            healthy, now = self._healthy(version), self._clock()
-            probe = self._awaiting_probe([instance for instance in healthy if accepts(instance.url)], now)
-            instance = probe or self._choose_closed(healthy, accepts) or self._raise_open()
-            breaker = self._breakers[_key(instance)]
-            return _Call(instance.url, breaker, breaker.begin(now), now)
+            (closed, opened), now = self._candidates(version, accepts), self._clock()
+            if instance := self._awaiting_probe(opened, all_open=not closed):
+                self._breaker_of(instance).probe(now, all_open=not closed)
+            else:
+                instance = choose(closed) if closed else self._raise_open()
+            breaker = self._breaker_of(instance)
+            return _Call(instance.url, breaker, breaker.period, now)
 
     def _end(self, call: _Call, verdict: _Verdict) -> None:
         with self._lock:
@@ -158,9 +160,9 @@ class Service:
             elif verdict is _Verdict.FAILURE:
                 call.breaker.failed(call.period, self._clock())
             elif verdict is _Verdict.CANCELLED:
-                call.breaker._cancelled(call.period, call.began, self._clock())
+                call.breaker.cancelled(call.period, call.began, self._clock())
             else:
-                call.breaker.abandoned(call.period, self._clock())
+                call.breaker.abandoned(call.period)
             is_closed = call.breaker.is_closed
         if was_closed and not is_closed:
             _LOGGER.warning("%r at %s gets no calls until it works again: its last ones failed", self.name, call.url)
@@ -175,7 +177,8 @@ class Service:
 
     def _known_instances(self) -> tuple[Instance, ...]:
         if self._instances is None:
-            raise Unavailable(f"the registry has told nothing about {self.name!r}: {self._trouble}") from self._trouble
+            reason = self._trouble or "it hasn't answered yet"
+            raise Unavailable(f"the registry has told nothing about {self.name!r}: {reason}") from self._trouble
         return self._instances
 
     def _healthy(self, version: str | None) -> Sequence[Instance]:
@@ -187,16 +190,24 @@ class Service:
             self._sharing = split.apply(self._shares, healthy, instances)
         return self._sharing
 
-    def _awaiting_probe(self, healthy: Sequence[Instance], now: float) -> Instance | None:
-        """Returns the first instance whose breaker awaits a probe, regardless of its weight."""
-        return next((instance for instance in healthy if self._breakers[_key(instance)].awaits_probe(now)), None)
+    def _candidates(
+        self, version: str | None, accepts: Callable[[str], bool] = lambda _: True
+    ) -> tuple[list[Instance], list[Instance]]:
+        """Returns the instances that have a share of the calls: those with a closed breaker, and the others."""
+        closed: list[Instance] = []
+        opened: list[Instance] = []
+        for instance in sharing(self._healthy(version)):
+            if accepts(instance.url):
+                (closed if self._breaker_of(instance).is_closed else opened).append(instance)
+        return closed, opened
 
-    def _choose_closed(
-        self, healthy: Sequence[Instance], accepts: Callable[[str], bool] = lambda _: True
-    ) -> Instance | None:
-        """Chooses an instance by weight among those with a closed breaker."""
-        closed = [each for each in sharing(healthy) if self._breakers[_key(each)].is_closed and accepts(each.url)]
-        return choose(closed) if closed else None
+    def _awaiting_probe(self, opened: Sequence[Instance], *, all_open: bool) -> Instance | None:
+        """Returns the instance whose probe has been due longest, so that rare calls probe each in turn."""
+        first = min(opened, key=lambda instance: self._breaker_of(instance).probe_at(all_open), default=None)
+        return first if first and self._breaker_of(first).probe_at(all_open) <= self._clock() else None
+
+    def _breaker_of(self, instance: Instance) -> Breaker:
+        return self._breakers[_key(instance)]
 
     def _raise_open(self) -> NoReturn:
         raise CircuitOpen(self.name, self._policy.failures, self._policy.failures)
