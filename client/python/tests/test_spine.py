@@ -83,6 +83,12 @@ def test_the_url_in_the_metadata_counts_only_if_it_is_the_instances(in_metadata:
     assert Instance.decode({"Node": {"Node": "n1"}, "Service": service}).url == used
 
 
+@pytest.mark.parametrize(("secure", "used"), [("true", "https://h:9001"), ("false", "http://h:9001")])
+def test_an_instance_that_spring_marks_as_secure_has_an_https_url(secure: str, used: str) -> None:
+    service = {"ID": "a", "Address": "h", "Port": 9001, "Meta": {"secure": secure}}
+    assert Instance.decode({"Node": {"Node": "n1"}, "Service": service}).url == used
+
+
 @pytest.mark.parametrize("url", ["localhost:8001", "ftp://h:1", "", "http://"])
 def test_what_is_not_a_url_is_not_registered(spine: AnySpine, registry: Registry, url: str) -> None:
     with pytest.raises(ValueError, match="looks like"):

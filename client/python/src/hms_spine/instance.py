@@ -71,7 +71,7 @@ class Instance:
         return cls(
             node=node["Node"],
             id=service["ID"],
-            url=_url_of(service.get("Address") or node["Address"], service.get("Port") or 0, meta.get("url") or ""),
+            url=_url_of(service.get("Address") or node["Address"], service.get("Port") or 0, meta),
             version=meta.get("version"),
             tags=tuple(service.get("Tags") or ()),
             weight=int(weights.get("Passing", 1)),
@@ -198,12 +198,14 @@ def _split_url(url: str) -> tuple[str, int, str]:
     return parts.hostname, port, parts.path
 
 
-def _url_of(address: str, port: int, in_metadata: str) -> str:
+def _url_of(address: str, port: int, meta: Mapping[str, str]) -> str:
     """Returns the URL in the metadata if it leads to the instance. Other programs keep links there, as to a wiki."""
     with suppress(ValueError):
-        if _split_url(in_metadata)[:2] == (address.lower().strip("[]"), port):
-            return in_metadata
-    return f"http://{_url_host(address)}:{port}" if port else f"http://{_url_host(address)}"
+        if _split_url(meta.get("url") or "")[:2] == (address.lower().strip("[]"), port):
+            return meta["url"]
+    # Spring Cloud marks an instance with TLS in this way.
+    scheme = "https" if meta.get("secure") == "true" else "http"
+    return f"{scheme}://{_url_host(address)}:{port}" if port else f"{scheme}://{_url_host(address)}"
 
 
 def _url_host(host: str) -> str:
