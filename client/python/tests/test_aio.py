@@ -1,13 +1,16 @@
 """Tests of the client for asyncio alone: cancellation, many resolvers in one thread, and several event loops."""
 
 import asyncio
+import socket
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from hms_spine import aio
 
+from .echo import Echo
 from .registry import Registry
 
 URL = "http://localhost:8002"
@@ -80,6 +83,59 @@ def test_a_resolver_outlives_its_event_loop(registry: Registry) -> None:
 
     assert asyncio.run(main()) == URL
     assert asyncio.run(main()) == URL
+
+
+def test_a_resolver_serves_event_loops_in_several_threads(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Flask runs each async view in a new event loop."""
+    spine = aio.Spine(registry.url)
+    asyncio.run(spine.register("photo", URL))
+    resolver, all_wait, answer = spine.resolver("photo"), threading.Event(), registry.answer
+    monkeypatch.setattr(registry, "answer", lambda *request: all_wait.wait() and answer(*request))
+    barrier = threading.Barrier(4, all_wait.set, timeout=30)
+
+    async def view() -> str:
+        async with resolver:
+            lookup = asyncio.create_task(resolver.lookup())
+            await asyncio.sleep(0)
+            await asyncio.to_thread(barrier.wait)
+            return await asyncio.wait_for(lookup, 30)
+
+    with ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(lambda _: asyncio.run(view()), range(4))) == [URL] * 4
+
+
+def test_a_resolver_is_not_held_by_an_event_loop_that_has_stopped(registry: Registry) -> None:
+    spine = aio.Spine(registry.url)
+    resolver = spine.resolver("photo")
+    with asyncio.Runner() as stopped:
+        assert stopped.run(resolver.instances()) == ()
+        asyncio.run(spine.register("photo", URL))
+        assert asyncio.run(resolver.lookup()) == URL
+
+
+@pytest.mark.parametrize(("is_bound", "connections"), [(False, 1), (True, 2)])
+def test_a_kept_connection_changes_its_event_loop_except_on_windows(
+    monkeypatch: pytest.MonkeyPatch, is_bound: bool, connections: int
+) -> None:
+    monkeypatch.setattr("hms_spine.aio._connection._SOCKETS_KEEP_THEIR_LOOP", is_bound, raising=False)
+    with Echo("HTTP/1.1") as server:
+        spine = aio.Spine(server.url)
+
+        async def twice() -> None:
+            assert [await spine.get("404"), await spine.get("404")] == [None, None]
+
+        asyncio.run(twice())
+        asyncio.run(twice())
+        assert len(server.callers) == connections
+
+
+def test_a_silent_first_address_of_a_name_is_passed(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The kernel drops attempts to connect to a listener whose queue is full.
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        ports = (full.getsockname()[1], registry.port)
+        addresses = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port)) for port in ports]
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: addresses)
+        assert asyncio.run(aio.Spine("http://registry.test").get("key")) is None
 
 
 def test_cancelling_who_waits_for_the_first_answer_does_not_end_following(registry: Registry) -> None:

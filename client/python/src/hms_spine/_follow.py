@@ -12,8 +12,13 @@ from .message import Answer, Request
 from .service import Service
 from .watch import Watch
 
-#: Seconds for which the first lookup of a process waits for a new list, if the resolver has an older one.
-REFRESH_TIME_MAX = 2.0
+# Seconds for which the first lookup of a process waits for a new list, if the resolver has an older one.
+_REFRESH_TIME_MAX = 2.0
+
+
+def first_wait(service: Service, timeout: float | None) -> float | None:
+    """Returns the seconds for which a lookup with this timeout waits for the first response; `None`: without limit."""
+    return min(_REFRESH_TIME_MAX, timeout or _REFRESH_TIME_MAX) if service._has_list else timeout
 
 
 class Following:

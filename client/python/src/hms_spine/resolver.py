@@ -10,8 +10,8 @@ from types import TracebackType
 from typing import Self
 
 from . import split
-from ._follow import REFRESH_TIME_MAX as _REFRESH_TIME_MAX
 from ._follow import Following as _Following
+from ._follow import first_wait as _first_wait
 from ._process import PerProcess as _PerProcess
 from .breaker import BreakerPolicy
 from .exceptions import SpineError, trouble_of
@@ -89,9 +89,9 @@ class Resolver:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.close()
 
-    def _loaded_service(self) -> Service:
+    def _loaded_service(self, timeout: float | None = None) -> Service:
         if not self._is_closed:
-            self._followers.get().wait_for_result()
+            self._followers.get().wait_for_result(timeout)
         return self._service
 
 
@@ -143,11 +143,12 @@ class _Follower:
                 self._is_started.release()
                 raise
 
-    def wait_for_result(self) -> None:
+    def wait_for_result(self, timeout: float | None) -> None:
         if not self._has_result.is_set():
             self.start()
-            self._has_result.wait(_REFRESH_TIME_MAX if self._service._has_list else None)
-            self._has_result.set()
+            self._has_result.wait(_first_wait(self._service, timeout))
+            if self._service._has_list:
+                self._has_result.set()
 
     def stop(self) -> None:
         self._line.cut()

@@ -1,18 +1,28 @@
 """Connection for tasks that belongs to no event loop.
 
 asyncio's streams end with their loop, and act on it when they are closed. A plain socket can be kept from one
-`asyncio.run` to the next, and be dropped in a forked process.
+`asyncio.run` to the next, except on Windows, and be dropped in a forked process.
 """
 
 import asyncio
 import socket
 import ssl
+import sys
+import weakref
+from asyncio.staggered import staggered_race
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from ..servers import Server
 
 _READ_BYTES = 64 * 1024
+
+# Seconds after which the next address of a name is tried beside the earlier ones (RFC 8305).
+_FALLBACK_AFTER = 0.25
+
+# Windows binds a socket to the completion port of the first event loop that uses it.
+_SOCKETS_KEEP_THEIR_LOOP = sys.platform == "win32"
 
 
 class Connection:
@@ -21,6 +31,7 @@ class Connection:
     def __init__(self, connected: socket.socket) -> None:
         """Wraps a connected socket that doesn't block."""
         self._socket = connected
+        self._loop = weakref.ref(asyncio.get_running_loop())
         self._tls: ssl.SSLObject | None = None
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         #: Bytes that were received and not taken yet.
@@ -39,6 +50,10 @@ class Connection:
             connection.close()
             raise
         return connection
+
+    def suits_running_loop(self) -> bool:
+        """Returns true if the running event loop can use the socket."""
+        return not _SOCKETS_KEEP_THEIR_LOOP or self._loop() is asyncio.get_running_loop()
 
     async def send(self, data: bytes) -> None:
         """Sends all of `data`."""
@@ -101,21 +116,30 @@ async def _connect(server: Server) -> socket.socket:
         addresses = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         addresses = await loop.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
-    failure = OSError(f"{server.host} has no address")
-    for family, kind, protocol, _, address in addresses:
-        try:
-            return await _connect_to(socket.socket(family, kind, protocol), address)
-        except OSError as error:
-            failure = error
-    raise failure
+    # The other family comes second, because all addresses of the first one may be silent.
+    addresses = [*addresses[:1], *sorted(addresses[1:], key=lambda other: other[0] == addresses[0][0])]
+    sockets: list[socket.socket] = []
 
-
-async def _connect_to(new: socket.socket, address: tuple[object, ...]) -> socket.socket:
-    try:
+    async def connect(family: int, address: tuple[object, ...]) -> socket.socket:
+        sockets.append(new := socket.socket(family))
         new.setblocking(False)
         new.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        await asyncio.get_running_loop().sock_connect(new, address)
-    except BaseException:
-        new.close()
-        raise
-    return new
+        await loop.sock_connect(new, address)
+        return new
+
+    attempts = [partial(connect, family, address) for family, *_, address in addresses]
+    connected = None
+    try:
+        if len(attempts) == 1:
+            # A race takes more turns of the loop than a timeout allows after the program has blocked it.
+            connected = await attempts[0]()
+        else:
+            # The race behind `happy_eyeballs_delay`. That option gives no plain socket, and uvloop lacks it.
+            connected, _, errors = await staggered_race(attempts, _FALLBACK_AFTER)
+            if connected is None:
+                raise errors[-1] or OSError(f"{server.host} accepts no connection")
+        return connected
+    finally:
+        for other in sockets:
+            if other is not connected:
+                other.close()

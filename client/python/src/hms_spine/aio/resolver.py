@@ -9,8 +9,8 @@ from types import TracebackType
 from typing import Self
 
 from .. import split
-from .._follow import REFRESH_TIME_MAX as _REFRESH_TIME_MAX
 from .._follow import Following as _Following
+from .._follow import first_wait as _first_wait
 from .._process import PerProcess as _PerProcess
 from ..breaker import BreakerPolicy
 from ..exceptions import SpineError
@@ -26,8 +26,8 @@ class Resolver:
     A task keeps the cache up to date with blocking queries, so `lookup` sends no request. While no registry server can
     be reached, the last known instances remain in use. The circuit breakers count the calls made through `call`.
 
-    The task starts at the first use in each process, in the event loop that runs then. It ends with `close`, with the
-    `async with` block, or when the resolver is dropped.
+    Each event loop starts its own task at its first use. That ends with `close` or the `async with` block in the same
+    loop, with the loop, or when the resolver is dropped.
     """
 
     def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy, datacenter: str | None = None) -> None:
@@ -35,8 +35,7 @@ class Resolver:
         self._transport = transport
         self._service = Service(name, breaker)
         self._datacenter = datacenter
-        # Empty, or the one follower of this process.
-        self._followers = _PerProcess(list[_Follower])
+        self._followers = _PerProcess(dict[asyncio.AbstractEventLoop, _Follower])
         weakref.finalize(self, _cancel, self._followers).atexit = False
 
     async def lookup(self, *, version: str | None = None) -> str:
@@ -71,8 +70,7 @@ class Resolver:
 
     async def close(self) -> None:
         """Stops the updates. The last known instances are kept, and the next use starts the updates again."""
-        if followers := self._followers.get():
-            follower = followers.pop()
+        if follower := self._followers.get().pop(asyncio.get_running_loop(), None):
             follower.task.cancel()
             with suppress(asyncio.CancelledError):
                 await follower.task
@@ -86,31 +84,30 @@ class Resolver:
     ) -> None:
         await self.close()
 
-    async def _loaded_service(self) -> Service:
+    async def _loaded_service(self, timeout: float | None = None) -> Service:
         has_result = self._running_follower().has_result
         if not has_result.is_set():
-            limit = asyncio.get_running_loop().call_later(_REFRESH_TIME_MAX, self._use_older_list, has_result)
-            await has_result.wait()
-            limit.cancel()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(has_result.wait(), _first_wait(self._service, timeout))
+            if self._service._has_list:
+                has_result.set()
         return self._service
 
-    def _use_older_list(self, has_result: asyncio.Event) -> None:
-        if self._service._has_list:
-            has_result.set()
-
     def _running_follower(self) -> _Follower:
-        followers = self._followers.get()
-        # The end of an event loop also ends its tasks. The next event loop needs a new one.
-        if not followers or followers[0].task.done() or followers[0].task.get_loop().is_closed():
-            followers[:] = [_Follower(self._transport, self._service, self._datacenter)]
-        return followers[0]
+        followers, loop = self._followers.get(), asyncio.get_running_loop()
+        follower = followers.get(loop)
+        if follower is None or follower.task.done():
+            # Loops in other threads change the dictionary too.
+            for other in list(followers):
+                if not other.is_running() and (stopped := followers.pop(other, None)):
+                    stopped.cancel()
+            follower = followers[loop] = _Follower(self._transport, self._service, self._datacenter)
+        return follower
 
 
-def _cancel(followers: _PerProcess[list[_Follower]]) -> None:
-    for follower in followers.peek() or ():
-        # Its event loop may be closed.
-        with suppress(RuntimeError):
-            follower.task.get_loop().call_soon_threadsafe(follower.task.cancel)
+def _cancel(followers: _PerProcess[dict[asyncio.AbstractEventLoop, _Follower]]) -> None:
+    for follower in (followers.peek() or {}).values():
+        follower.cancel()
 
 
 class _Follower:
@@ -119,6 +116,11 @@ class _Follower:
     def __init__(self, transport: Transport, service: Service, datacenter: str | None) -> None:
         self.has_result = asyncio.Event()
         self.task = asyncio.get_running_loop().create_task(self._run(transport, service, datacenter))
+
+    def cancel(self) -> None:
+        # Its event loop may be closed, or run in another thread.
+        with suppress(RuntimeError):
+            self.task.get_loop().call_soon_threadsafe(self.task.cancel)
 
     async def _run(self, transport: Transport, service: Service, datacenter: str | None) -> None:
         following = _Following(service, datacenter)

@@ -87,7 +87,10 @@ class Transport:
                 else:
                     connection.close()
 
-        if not attempt.request.needs_new_connection and (kept := pool.take(server, tls)) is not None:
+        kept = None if attempt.request.needs_new_connection else pool.take(server, tls)
+        if kept is not None and not kept.suits_running_loop():
+            kept.close()
+        elif kept is not None:
             try:
                 async with _timeout(attempt.timeout):
                     return await exchange(kept)
