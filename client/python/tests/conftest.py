@@ -12,6 +12,7 @@ import pytest
 import hms_spine
 
 from . import bridge
+from .echo import Echo
 from .registry import Registry
 from .wait import until
 
@@ -31,6 +32,18 @@ def second() -> Iterator[Registry]:
     server = Registry()
     yield server
     server.close()
+
+
+@pytest.fixture
+def echo() -> Iterator[Echo]:
+    with Echo() as server:
+        yield server
+
+
+@pytest.fixture
+def other() -> Iterator[Echo]:
+    with Echo() as server:
+        yield server
 
 
 @pytest.fixture(params=["threads", "asyncio"])

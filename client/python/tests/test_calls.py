@@ -3,21 +3,23 @@
 import asyncio
 import socket
 import threading
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import httpx
 import pytest
 import requests
 
-from hms_spine import CircuitOpen, NotFound, Spine, SpineError, aio
+from hms_spine import CircuitOpen, NotFound, Spine, SpineError, Unavailable, aio
+from hms_spine import httpx as spine_httpx
 from hms_spine.httpx import AsyncTransport, Transport
 from hms_spine.requests import mount
 
 from . import bridge
+from .echo import Echo
 from .registry import Registry
 from .wait import until
 
@@ -25,59 +27,7 @@ from .wait import until
 Send = Callable[..., Any]
 
 
-class Echo(ThreadingHTTPServer):
-    """Instance that records its requests. The last part of a path is its status, `hang`, `stall`, `drop` or `moved`."""
-
-    def __init__(self) -> None:
-        self.requests: list[tuple[str, dict[str, str], bytes]] = []
-        self.is_closing = threading.Event()
-        echo = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-                echo.requests.append((self.path, dict(self.headers), body))
-                wish = self.path.partition("?")[0].rpartition("/")[2]
-                if wish == "hang":
-                    echo.is_closing.wait()
-                elif wish == "stall":
-                    self.send_response(200)
-                    self.send_header("Content-Length", "1")
-                    self.end_headers()
-                    echo.is_closing.wait()
-                elif wish != "drop":
-                    self.send_response(302 if wish == "moved" else int(wish) if wish.isdigit() else 200)
-                    self.send_header("Location", echo.url + self.path.replace("moved", "200"))
-                    self.end_headers()
-
-            do_POST = do_GET
-
-            def log_message(self, format: str, *args: object) -> None:
-                """Logs nothing."""
-
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
-        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
-
-    def __exit__(self, *_: object) -> None:
-        self.is_closing.set()
-        self.shutdown()
-        self.server_close()
-
-
-@pytest.fixture
-def echo() -> Iterator[Echo]:
-    with Echo() as server:
-        yield server
-
-
-@pytest.fixture
-def other() -> Iterator[Echo]:
-    with Echo() as server:
-        yield server
-
-
-@pytest.fixture(params=["httpx", "httpx with asyncio", "requests"])
+@pytest.fixture(params=["httpx", "httpx with asyncio", "mounted httpx", "mounted httpx with asyncio", "requests"])
 def connect(request: pytest.FixtureRequest, registry: Registry) -> Iterator[Callable[[], Send]]:
     """Function that makes a client for the service `Photo`."""
     loop = bridge.Loop()
@@ -87,12 +37,18 @@ def connect(request: pytest.FixtureRequest, registry: Registry) -> Iterator[Call
             session = requests.Session()
             mount(session, Spine(registry.url, token="hunter2"), ["Photo"])
             return lambda method, url, body=b"", timeout=30: session.request(method, url, data=body, timeout=timeout)
-        if request.param == "httpx":
-            transport = Transport(Spine(registry.url, token="hunter2"), ["Photo"])
-            client = httpx.Client(transport=transport, follow_redirects=True)
+        if not request.param.endswith("asyncio"):
+            spine = Spine(registry.url, token="hunter2")
+            if request.param.startswith("mounted"):
+                spine_httpx.mount(client := httpx.Client(follow_redirects=True), spine, ["Photo"])
+            else:
+                client = httpx.Client(transport=Transport(spine, ["Photo"]), follow_redirects=True)
             return lambda method, url, body=b"", timeout=30: client.request(method, url, content=body, timeout=timeout)
-        for_tasks = AsyncTransport(aio.Spine(registry.url, token="hunter2"), ["Photo"])
-        tasks = httpx.AsyncClient(transport=for_tasks, follow_redirects=True)
+        for_tasks = aio.Spine(registry.url, token="hunter2")
+        if request.param.startswith("mounted"):
+            spine_httpx.mount(tasks := httpx.AsyncClient(follow_redirects=True), for_tasks, ["Photo"])
+        else:
+            tasks = httpx.AsyncClient(transport=AsyncTransport(for_tasks, ["Photo"]), follow_redirects=True)
         return lambda method, url, body=b"", timeout=30: loop.run(
             tasks.request(method, url, content=body, timeout=timeout)
         )
@@ -126,6 +82,7 @@ def test_only_an_instance_that_cannot_serve_opens_its_breaker(
 ) -> None:
     register(registry, echo.url)
     send = connect()
+    send("GET", "http://photo/200")
     for _ in range(3):
         if path.isdigit():
             assert send("GET", f"http://photo/{path}").status_code == int(path)
@@ -169,6 +126,21 @@ def test_only_other_hosts_use_the_proxy_and_only_services_the_registry(
     paths = [[path for path, _, _ in server.requests] for server in (echo, other)]
     assert paths == [["/200", "/202"], ["http://photo.test/201"]]
     assert not any("photo.test" in request or "localhost" in request for request in registry.requests)
+
+
+def test_a_silent_registry_delays_the_first_request_by_its_timeout_at_most(
+    connect: Callable[[], Send], registry: Registry, echo: Echo, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    register(registry, echo.url)
+    awake, answer = threading.Event(), registry.answer
+    monkeypatch.setattr(registry, "answer", lambda *request: awake.wait() and answer(*request))
+    send, began = connect(), time.monotonic()
+    with pytest.raises(Unavailable):
+        send("GET", "http://photo/200", timeout=0.1)
+    took = time.monotonic() - began
+    awake.set()
+    assert took < 3
+    assert send("GET", "http://photo/200").status_code == 200
 
 
 def test_https_is_never_downgraded(connect: Callable[[], Send], registry: Registry, echo: Echo) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import NamedTuple
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import SplitResult, urljoin, urlsplit
 
 from .exceptions import SpineError
 from .service import Service, _Call, _Verdict
@@ -11,8 +11,8 @@ from .service import Service, _Call, _Verdict
 # Instances to which one request is offered.
 _ATTEMPTS_MAX = 5
 
-# Statuses by which an instance, or a proxy in front of it, says that it can't serve.
-_FAILURE_STATUSES = (502, 503, 504)
+#: Statuses by which an instance, or a proxy in front of it, says that it can't serve.
+FAILURE_STATUSES = (502, 503, 504)
 
 
 def host_names(services: Iterable[str]) -> dict[str, str]:
@@ -50,21 +50,22 @@ class Attempt:
 
     def answered(self, status: int) -> None:
         """Records the status of the response."""
-        self._verdict = _Verdict.FAILURE if status in _FAILURE_STATUSES else _Verdict.SUCCESS
+        self._verdict = _Verdict.FAILURE if status in FAILURE_STATUSES else _Verdict.SUCCESS
 
     def by_name(self, location: str, asked: str) -> str:
         """Returns the target of a redirect with the service's name in place of the instance's URL.
 
         Otherwise it would count as another host, which gets no credentials, and is reached through the proxy.
         """
-        service = urlsplit(asked)
+        service, instance = urlsplit(asked), urlsplit(self.url)
         try:
-            target = urljoin(self.url + service.path, location)
+            target = urlsplit(urljoin(self.url + service.path, location))
+            if _origin(target) != _origin(instance) or not f"{target.path}/".startswith(f"{instance.path}/"):
+                return location
         except ValueError:
             return location
-        rest = target[len(self.url) :]
-        is_of_instance = target.startswith(self.url) and rest[:1] in ("", "/", "?", "#")
-        return f"{service.scheme}://{service.netloc}{rest}" if is_of_instance else location
+        path = target.path.removeprefix(instance.path)
+        return target._replace(scheme=service.scheme, netloc=service.netloc, path=path).geturl()
 
     def end(self, error: BaseException | None = None) -> None:
         """Reports to the instance's breaker, the first time that it is called."""
@@ -85,6 +86,10 @@ class Attempt:
         # Other exceptions come from the caller's side, such as from the source of its body, or from its full pool.
         is_of_instance = not isinstance(error, Exception) or self._errors.is_failure(error)
         return self._service._judge(self._call, error) if is_of_instance else _Verdict.NONE
+
+
+def _origin(url: SplitResult) -> tuple[str, str | None, int]:
+    return url.scheme, url.hostname, url.port or (443 if url.scheme == "https" else 80)
 
 
 def attempts(service: Service, scheme: str, errors: Errors) -> Iterator[Attempt]:

@@ -1,16 +1,20 @@
-"""Transports for httpx that call a service by its name. They need the extra `hms_spine[httpx]`.
+"""Calls to a service by its name with httpx. They need the extra `hms_spine[httpx]`.
 
 ```python
-client = httpx.Client(transport=Transport(Spine(), ["identity"]))
+client = httpx.Client()
+mount(client, Spine(), ["identity"])
 client.get("http://identity/login")
 ```
+
+httpx has no public way to read a client's transports or to ask which proxy a URL gets, so this uses its private names.
 """
 
-import urllib.request
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any, Self
 
 import httpx
+from httpx._utils import URLPattern, get_environment_proxies
 
 from . import _calls
 from ._process import PerProcess as _PerProcess
@@ -28,57 +32,86 @@ _ERRORS = _calls.Errors(
 )
 
 
-class Transport(httpx.BaseTransport):
-    """Sends each request for one of `services` to an instance, and any other as httpx would. Survives a fork."""
+def mount(
+    client: httpx.Client | httpx.AsyncClient,
+    spine: _Spine | _AsyncSpine,
+    services: Iterable[str],
+    *,
+    breaker: _BreakerPolicy = _BREAKER,
+) -> None:
+    """Makes a client send each request for one of `services` to an instance, through the client's own transports.
+
+    Those requests pass no proxy. The client raises the exceptions of `Resolver.lookup` if no instance can be chosen.
+    """
+    routes = _Routes[Any](client._transport, client._mounts)
+    if _is_proxy(routes.default):
+        raise ValueError("the client's own transport sends everything to a proxy: give `proxy` to the client instead")
+    if isinstance(routes.default, (_ByName, _AsyncByName)):
+        raise TypeError("the client's own transport calls services already: use either that or `mount`")
+    kind = _AsyncByName if isinstance(client, httpx.AsyncClient) else _ByName
+    transport = kind(spine, services, breaker, lambda: routes)
+    mounts: dict[Any, Any] = {_Hosts(transport._resolvers): transport}
+    # The first one that matches is used.
+    client._mounts = mounts | client._mounts
+
+
+class _ByName(httpx.BaseTransport):
+    """Chooses an instance for each request for a service, and sends through transports that it doesn't own."""
 
     def __init__(
-        self, spine: _Spine, services: Iterable[str], *, breaker: _BreakerPolicy = _BREAKER, **options: Any
+        self,
+        spine: _Spine | _AsyncSpine,
+        services: Iterable[str],
+        breaker: _BreakerPolicy,
+        routes: Callable[[], _Routes[httpx.BaseTransport]],
     ) -> None:
-        """Creates a resolver for each service. `options` are those of `httpx.HTTPTransport`, such as `verify`."""
         if isinstance(spine, _AsyncSpine):
-            raise TypeError("`Transport` takes `hms_spine.Spine`; with `hms_spine.aio`, use `AsyncTransport`")
-        names = _calls.host_names(services)
-        self._resolvers = {host: spine.resolver(name, breaker=breaker) for host, name in names.items()}
-        self._routes = _PerProcess(lambda: _Routes(httpx.HTTPTransport, options))
+            raise TypeError("this needs `hms_spine.Spine`; with `hms_spine.aio`, use `AsyncTransport` or `AsyncClient`")
+        self._routes = routes
+        # Wrong options raise here.
+        routes()
+        self._resolvers = {host: spine.resolver(n, breaker=breaker) for host, n in _calls.host_names(services).items()}
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         """Sends a request. Raises the exceptions of `Resolver.lookup` if no instance can be chosen."""
-        routes, resolver = self._routes.get(), self._resolvers.get(request.url.host.rstrip("."))
+        routes, resolver = self._routes(), self._resolvers.get(_host(request.url))
         if resolver is None:
             return routes.to_host(request.url).handle_request(request)
-        for attempt in _calls.attempts(resolver._loaded_service(), request.url.scheme, _ERRORS):
+        service = resolver._loaded_service(_connect_timeout(request))
+        for attempt in _calls.attempts(service, request.url.scheme, _ERRORS):
             with attempt:
-                response = routes.direct.handle_request(_to_instance(request, attempt.url))
+                sent = _to_instance(request, attempt.url)
+                response = routes.to_instance(request.url, sent.url).handle_request(sent)
                 return _as_of_service(response, request, attempt)
         raise AssertionError("the attempts end with an exception")
 
-    def close(self) -> None:
-        """Closes the connections of this process. Another client may use the transport, so its resolvers go on."""
-        for transport in self._routes.get().all():
-            transport.close()
 
-
-class AsyncTransport(httpx.AsyncBaseTransport):
-    """`Transport` for `httpx.AsyncClient` and `hms_spine.aio`."""
+class _AsyncByName(httpx.AsyncBaseTransport):
+    """`_ByName` for asyncio."""
 
     def __init__(
-        self, spine: _AsyncSpine, services: Iterable[str], *, breaker: _BreakerPolicy = _BREAKER, **options: Any
+        self,
+        spine: _Spine | _AsyncSpine,
+        services: Iterable[str],
+        breaker: _BreakerPolicy,
+        routes: Callable[[], _Routes[httpx.AsyncBaseTransport]],
     ) -> None:
-        """Creates a resolver for each service. `options` are those of `httpx.AsyncHTTPTransport`."""
         if isinstance(spine, _Spine):
-            raise TypeError("`AsyncTransport` takes `hms_spine.aio.Spine`; without asyncio, use `Transport`")
-        names = _calls.host_names(services)
-        self._resolvers = {host: spine.resolver(name, breaker=breaker) for host, name in names.items()}
-        self._routes = _PerProcess(lambda: _Routes(httpx.AsyncHTTPTransport, options))
+            raise TypeError("this needs `hms_spine.aio.Spine`; without asyncio, use `Transport` or `Client`")
+        self._routes = routes
+        routes()
+        self._resolvers = {host: spine.resolver(n, breaker=breaker) for host, n in _calls.host_names(services).items()}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         """Sends a request. Raises the exceptions of `Resolver.lookup` if no instance can be chosen."""
-        routes, resolver = self._routes.get(), self._resolvers.get(request.url.host.rstrip("."))
+        routes, resolver = self._routes(), self._resolvers.get(_host(request.url))
         if resolver is None:
             return await routes.to_host(request.url).handle_async_request(request)
-        for attempt in _calls.attempts(await resolver._loaded_service(), request.url.scheme, _ERRORS):
+        service = await resolver._loaded_service(_connect_timeout(request))
+        for attempt in _calls.attempts(service, request.url.scheme, _ERRORS):
             with attempt:
-                response = await routes.direct.handle_async_request(_to_instance(request, attempt.url))
+                sent = _to_instance(request, attempt.url)
+                response = await routes.to_instance(request.url, sent.url).handle_async_request(sent)
                 return _as_of_service(response, request, attempt)
         raise AssertionError("the attempts end with an exception")
 
@@ -89,40 +122,106 @@ class AsyncTransport(httpx.AsyncBaseTransport):
         return self
 
     async def aclose(self) -> None:
-        """Ends the resolvers, and closes the connections of this process."""
+        """Ends the resolvers."""
         for resolver in self._resolvers.values():
             await resolver.close()
-        for transport in self._routes.get().all():
+
+
+class Transport(_ByName):
+    """Sends each request for one of `services` to an instance, and any other as httpx would. Survives a fork.
+
+    A transport sees none of its client's options for connections and proxies. `mount` does.
+    """
+
+    def __init__(
+        self, spine: _Spine, services: Iterable[str], *, breaker: _BreakerPolicy = _BREAKER, **options: Any
+    ) -> None:
+        """Creates a resolver for each service. `options` are those of `httpx.HTTPTransport`, such as `verify`."""
+        super().__init__(spine, services, breaker, _own_routes(httpx.HTTPTransport, options))
+
+    def close(self) -> None:
+        """Closes the connections of this process. Another client may use the transport, so its resolvers go on."""
+        for transport in self._routes().all():
+            transport.close()
+
+
+class AsyncTransport(_AsyncByName):
+    """`Transport` for `httpx.AsyncClient` and `hms_spine.aio`."""
+
+    def __init__(
+        self, spine: _AsyncSpine, services: Iterable[str], *, breaker: _BreakerPolicy = _BREAKER, **options: Any
+    ) -> None:
+        """Creates a resolver for each service. `options` are those of `httpx.AsyncHTTPTransport`."""
+        super().__init__(spine, services, breaker, _own_routes(httpx.AsyncHTTPTransport, options))
+
+    async def aclose(self) -> None:
+        """Ends the resolvers, and closes the connections of this process."""
+        await super().aclose()
+        for transport in self._routes().all():
             await transport.aclose()
 
 
+@dataclass(frozen=True)
 class _Routes[T]:
-    """Transports of httpx in one process. A client with a transport of its own ignores the environment's proxies."""
+    """Transports as a client of httpx has them."""
 
-    def __init__(self, make: Callable[..., T], options: dict[str, Any]) -> None:
-        self._make = make
-        self._options = options
-        self._proxies = urllib.request.getproxies() if options.get("trust_env", True) else {}
-        self._by_proxy: dict[object, T] = {}
-        self.direct = make(**{**options, "proxy": None})
+    default: T
+    #: The most specific pattern first. `None` stands for the default.
+    mounts: Mapping[URLPattern, T | None]
 
     def to_host(self, url: httpx.URL) -> T:
         """Returns the transport for a host that is no service."""
-        proxy = self._options.get("proxy") or self._proxy_of_environment(url)
-        if proxy is None:
-            return self.direct
-        if proxy not in self._by_proxy:
-            self._by_proxy[proxy] = self._make(**{**self._options, "proxy": proxy})
-        return self._by_proxy[proxy]
+        return next((each for pattern, each in self.mounts.items() if pattern.matches(url)), None) or self.default
+
+    def to_instance(self, asked: httpx.URL, url: httpx.URL) -> T:
+        """Returns the transport that is mounted for the service's name or the instance's URL, and is no proxy."""
+        for pattern, transport in self.mounts.items():
+            if (pattern.matches(url) or (pattern.host and pattern.matches(asked))) and not _is_proxy(transport):
+                return transport or self.default
+        return self.default
 
     def all(self) -> list[T]:
-        return [self.direct, *self._by_proxy.values()]
+        return [self.default, *filter(None, self.mounts.values())]
 
-    def _proxy_of_environment(self, url: httpx.URL) -> str | None:
-        proxy = self._proxies.get(url.scheme) or self._proxies.get("all")
-        if not proxy or urllib.request.proxy_bypass(url.netloc.decode()):
-            return None
-        return proxy if "://" in proxy else f"http://{proxy}"
+
+def _own_routes[T](make: Callable[..., T], options: dict[str, Any]) -> Callable[[], _Routes[T]]:
+    """Makes transports for each process. A client with a transport of its own ignores the environment's proxies."""
+    proxy = options.pop("proxy", None)
+    # Read now: on macOS, that is unsafe after a fork.
+    proxies = {"all://": proxy} if proxy else get_environment_proxies() if options.get("trust_env", True) else {}
+
+    def routes() -> _Routes[T]:
+        mounts = {URLPattern(key): make(**options, proxy=url) if url else None for key, url in proxies.items()}
+        return _Routes(make(**options), {pattern: mounts[pattern] for pattern in sorted(mounts)})
+
+    return _PerProcess(routes).get
+
+
+class _Hosts:
+    """Pattern of a mount that matches the names of services."""
+
+    # As `URLPattern` has it. So a second `mount` doesn't take this one for the program's own.
+    host = ""
+
+    def __init__(self, names: Collection[str]) -> None:
+        self._names = names
+
+    def matches(self, url: httpx.URL) -> bool:
+        return _host(url) in self._names
+
+
+def _is_proxy(transport: object) -> bool:
+    # httpcore has four such pools.
+    return type(getattr(transport, "_pool", None)).__name__.endswith("Proxy")
+
+
+def _host(url: httpx.URL) -> str:
+    return url.host.rstrip(".")
+
+
+def _connect_timeout(request: httpx.Request) -> float | None:
+    seconds: float | None = request.extensions.get("timeout", {}).get("connect")
+    return seconds
 
 
 def _to_instance(request: httpx.Request, instance: str) -> httpx.Request:
