@@ -2,21 +2,44 @@
 //!
 //! tonic uses the crypto provider that the program has installed as the default of rustls, and otherwise ring,
 //! whichever other providers are enabled. It installs none. `ClientConfig::builder` of rustls must not be used here: it
-//! installs one, or panics if two are enabled.
+//! installs one, or panics if two are enabled. Certificates of given CAs are always verified with ring.
 
 #[cfg(feature = "tls")]
-use std::{error::Error as StdError, io, time::Duration};
+mod verify;
+
+#[cfg(feature = "tls")]
+use std::{error::Error as StdError, io, sync::Arc, time::Duration};
 
 #[cfg(feature = "tls")]
 use rustls::{AlertDescription, CertificateError, Error as TlsError};
 #[cfg(feature = "tls")]
-pub(crate) use tonic::transport::ClientTlsConfig;
-#[cfg(feature = "tls")]
-use tonic::transport::{Certificate, Identity};
+use tonic::transport::{self, Endpoint, Identity};
 
+#[cfg(feature = "tls")]
+use self::verify::GivenAuthorities;
 #[cfg(feature = "tls")]
 use crate::address::PORT;
 use crate::error::{Error, Result};
+
+/// TLS configuration of the connections to servers.
+#[cfg(feature = "tls")]
+#[derive(Debug)]
+pub(crate) struct ClientTlsConfig {
+    config: transport::ClientTlsConfig,
+    /// `None`: those of the machine.
+    authorities: Option<Arc<GivenAuthorities>>,
+}
+
+#[cfg(feature = "tls")]
+impl ClientTlsConfig {
+    /// Makes an endpoint use TLS.
+    pub(crate) fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, transport::Error> {
+        match &self.authorities {
+            Some(authorities) => endpoint.tls_config_with_verifier(self.config.clone(), authorities.clone()),
+            None => endpoint.tls_config(self.config.clone().with_native_roots()),
+        }
+    }
+}
 
 /// Has no values, because a client without the feature never gets a configuration.
 #[cfg(not(feature = "tls"))]
@@ -74,13 +97,11 @@ impl Tls {
         const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
         let has = |pem: &[u8], wanted: &str| pem.windows(wanted.len()).any(|part| part == wanted.as_bytes());
         let wrong = |what: &str| Err(Error::Config(format!("{what}, in PEM form")));
-        let mut config = match &self.authorities {
-            Some(pem) if has(pem, CERTIFICATE) => {
-                ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem))
-            }
-            Some(_) => return wrong("the CA file holds no certificate"),
-            None => ClientTlsConfig::new().with_native_roots(),
+        let authorities = match self.authorities.as_deref().map(GivenAuthorities::from_pem) {
+            Some(None) => return wrong("the CA file holds no certificate"),
+            given => given.flatten().map(Arc::new),
         };
+        let mut config = transport::ClientTlsConfig::new();
         if let Some((certificate, key)) = &self.identity {
             if !has(certificate, CERTIFICATE) {
                 return wrong("the client's certificate file holds no certificate");
@@ -93,7 +114,7 @@ impl Tls {
         if let Some(name) = &self.server_name {
             config = config.domain_name(name);
         }
-        Ok(config.timeout(HANDSHAKE_TIMEOUT))
+        Ok(ClientTlsConfig { config: config.timeout(HANDSHAKE_TIMEOUT), authorities })
     }
 }
 
@@ -112,6 +133,9 @@ pub(crate) fn describe(cause: &(dyn StdError + 'static)) -> Option<String> {
         }
         TlsError::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "it has a certificate of an unknown CA; name the file with that CA's certificate".to_owned()
+        }
+        error if verify::is_of_a_ca(error) => {
+            "it has a self-signed certificate; name the file with that certificate as the CA".to_owned()
         }
         TlsError::InvalidCertificate(CertificateError::NotValidForNameContext { expected, presented }) => {
             format!(
@@ -174,7 +198,8 @@ mod tests {
     #[test]
     #[cfg(feature = "tls")]
     fn a_scheme_or_a_ca_decides_whether_tls_is_used() {
-        let with_ca = Tls { authorities: Some(b"-----BEGIN CERTIFICATE-----".to_vec()), ..Tls::default() };
+        let ca = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+        let with_ca = Tls { authorities: Some(ca.into()), ..Tls::default() };
         let used = |tls: &Tls, addresses: &str| {
             let addresses: Vec<_> = addresses.split(',').map(str::to_owned).collect();
             tls.config_for(&addresses).map(|config| config.is_some()).ok()

@@ -60,9 +60,8 @@ impl Name {
             #[cfg(not(feature = "tls"))]
             Some(tls) => match *tls {},
             #[cfg(feature = "tls")]
-            Some(tls) => Endpoint::from_shared(format!("https://{address}"))
-                .map_err(|_| wrong())?
-                .tls_config(tls.clone())
+            Some(tls) => tls
+                .secure(Endpoint::from_shared(format!("https://{address}")).map_err(|_| wrong())?)
                 .map_err(|error| {
                     Error::Config(format!(
                         "the certificates for TLS are unusable: {}",

@@ -161,3 +161,33 @@ async fn tls_checks_the_name_and_installs_no_provider() {
     let wanted = format!("other.test:8502 ({}): it has no certificate for other.test,", server.address);
     assert!(error.to_string().contains(&wanted), "{error}");
 }
+
+#[tokio::test]
+async fn a_self_signed_certificate_is_accepted_if_it_is_the_ca_and_has_the_name_and_is_valid() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let until = |year| {
+        let mut params = rcgen::CertificateParams::new(["spine.test".into()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.self_signed(&key).unwrap().pem()
+    };
+    let (valid, other, expired) = (until(4000), until(4001), until(2001));
+    for (shown, ca, name, problem) in [
+        (&valid, &valid, NAME, None),
+        (&valid, &valid, "other.test", Some("no certificate for other.test")),
+        (&valid, &other, NAME, Some("name the file with that certificate")),
+        (&expired, &expired, NAME, Some("has expired")),
+    ] {
+        let tls = ServerTlsConfig::new().identity(Identity::from_pem(shown, key.serialize_pem()));
+        let server = Server::start(7, transport::Server::builder().tls_config(tls).unwrap()).await;
+        let client = Dns::of([server.address]).builder(name).ca_certificates(ca.clone());
+        let client = client.wait_for_server(false).build().unwrap();
+        match problem {
+            None => assert_eq!(used(&client).await, 7),
+            Some(problem) => {
+                let error = client.kv.get("k").await.unwrap_err();
+                assert!(error.to_string().contains(problem), "{error}");
+            }
+        }
+    }
+}
