@@ -183,9 +183,9 @@ async fn where_every_circuit_is_open_it_is_said_for_how_long() {
     for _ in 0..3 {
         resolver.pick().unwrap().report(Report::Failure);
     }
-    clock.advance(Duration::from_secs(10));
+    clock.advance(Duration::from_millis(400));
     assert_eq!(
         resolver.pick().unwrap_err(),
-        NoTarget::CircuitOpen { service: "photo".into(), retry_in: Duration::from_secs(20) }
+        NoTarget::CircuitOpen { service: "photo".into(), retry_in: Duration::from_millis(600) }
     );
 }
