@@ -163,7 +163,7 @@ impl Error {
     }
 
     /// Returns true if a repeated request may succeed.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Refused(refusal) => refusal.retry,
             Self::NoLeader

@@ -101,7 +101,7 @@ pub use self::{
     proxies::Proxies,
     queries::Queries,
     registration::{InstanceUpdate, Proxy, Registration},
-    secrets::{SecretValue, Secrets},
+    secrets::{SecretUpdates, SecretValue, Secrets},
     transaction::{CatalogKey, CatalogOp, Transaction, TransactionOutcome},
     txn::{Compare, Op, Txn},
     watch::{Batch, Topic, Watch, WatchRequest, WatchStream},
@@ -208,6 +208,11 @@ impl Client {
     /// registered at another machine's address.
     pub fn host(&self) -> Option<&str> {
         self.kv.caller().pool.host()
+    }
+
+    /// Address of that [host](Self::host) when its agent first answered. Empty for an agent of release 0.7.0.
+    pub fn host_address(&self) -> Option<&str> {
+        self.kv.caller().pool.host_address()
     }
 
     /// Returns the same client with another deadline, which covers all attempts of a call. It is at most a

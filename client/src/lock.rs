@@ -117,7 +117,7 @@ impl LockGuard {
     /// not know it yet, so the protected resource should reject requests with a lower number than it has
     /// seen.
     pub fn fence(&self) -> u64 {
-        self.0.fence
+        self.0.fencing_number
     }
 
     /// Lease that the lock is tied to.
@@ -237,7 +237,7 @@ pub struct Leadership(Holding);
 impl Leadership {
     /// Fencing number, like [`LockGuard::fence`].
     pub fn fence(&self) -> u64 {
-        self.0.fence
+        self.0.fencing_number
     }
 
     /// Lease that the leadership is tied to.

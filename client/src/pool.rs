@@ -220,7 +220,6 @@ impl Pool {
     }
 
     /// Address of that host.
-    #[cfg(feature = "resolver")]
     pub(crate) fn host_address(&self) -> Option<&str> {
         self.shared.servers.host_address()
     }

@@ -158,7 +158,10 @@ impl QueuePlace {
                 () = self.requests.seen_first(), if !wait.is_zero() => continue,
             };
             match asked {
-                Ok(Some(first)) => {
+                Ok(Some(mut first)) => {
+                    if first.fencing_number == 0 {
+                        first.fencing_number = self.requests.fencing_number(&first).await?;
+                    }
                     // A holder must have its whole margin to stop.
                     return match timeout_at(answer_until, self.lease.status().outlasts(self.margin)).await {
                         Ok(Ok(())) => Ok(Some(first)),

@@ -7,6 +7,7 @@ use crate::{
     error::{Error, Kind, Result},
     into_bytes::IntoBytes,
     pool::Caller,
+    watch::{Topic, Watch, WatchStream},
 };
 
 /// Attempts to write a secret while others write it.
@@ -31,6 +32,46 @@ impl std::fmt::Debug for SecretValue {
     }
 }
 
+/// Values of a secret; see [`Secrets::follow`].
+#[derive(Debug)]
+pub struct SecretUpdates {
+    secrets: Secrets,
+    name: String,
+    /// `None` if changes may have been missed.
+    watch: Option<WatchStream>,
+    /// True until a change was read and returned.
+    is_changed: bool,
+}
+
+impl SecretUpdates {
+    /// Waits for the next value. The first call returns the current one. `None` means that there is no such secret.
+    /// Versions in between may be skipped, and one may be repeated after an interruption. Dropping the future loses
+    /// nothing.
+    ///
+    /// # Errors
+    /// Those of every read. The next call tries again.
+    pub async fn next(&mut self) -> Result<Option<SecretValue>> {
+        while !self.is_changed {
+            let Some(watch) = &mut self.watch else {
+                let watch = Watch::new(self.secrets.0.clone()).topics([Topic::Secret(self.name.clone())]);
+                (self.watch, self.is_changed) = (Some(watch.start().await?), true);
+                break;
+            };
+            match watch.next().await {
+                Ok(batch) => self.is_changed = !batch.events.is_empty(),
+                Err(Error::Compacted { .. }) => self.watch = None,
+                Err(error) => {
+                    self.watch = None;
+                    return Err(error);
+                }
+            }
+        }
+        let value = self.secrets.get(&self.name, None).await?;
+        self.is_changed = false;
+        Ok(value)
+    }
+}
+
 impl Secrets {
     pub(crate) fn new(caller: Caller) -> Self {
         Self(caller)
@@ -38,9 +79,34 @@ impl Secrets {
 
     /// Reads the newest version of a secret, or the one with this number. `None` if there is none.
     pub async fn get(&self, name: impl Into<String>, version: Option<u64>) -> Result<Option<SecretValue>> {
-        let request = v1::GetSecretRequest { name: name.into(), version, consistency: self.0.consistency() };
-        let found: v1::GetSecretResponse = self.0.pool.call(Kind::Read, request).await?;
+        let found = self.get_with(name, version).await?;
         Ok(found.version.map(|version| SecretValue { value: found.value, version: version.number }))
+    }
+
+    /// Like [`get`](Self::get), and also returns when and at which index the version was written.
+    pub async fn get_with(
+        &self,
+        name: impl Into<String>,
+        version: Option<u64>,
+    ) -> Result<v1::GetSecretResponse> {
+        let request = v1::GetSecretRequest { name: name.into(), version, consistency: self.0.consistency() };
+        self.0.pool.call(Kind::Read, request).await
+    }
+
+    /// Follows a secret. If the server fails, it continues at another one.
+    ///
+    /// ```no_run
+    /// # async fn example(client: spine_client::Client) -> spine_client::Result<()> {
+    /// let mut passwords = client.secrets.follow("photo/db");
+    /// while let Some(password) = passwords.next().await? {
+    ///     println!("connecting with version {}", password.version);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn follow(&self, name: impl Into<String>) -> SecretUpdates {
+        // A stale read could return the version before the one that the watch has reported.
+        let secrets = Self(Caller { consistency: v1::Consistency::Linearizable, ..self.0.clone() });
+        SecretUpdates { secrets, name: name.into(), watch: None, is_changed: false }
     }
 
     /// Stores the next version of a secret, and returns its number.

@@ -33,7 +33,10 @@ mod instance;
 mod keeper;
 mod run;
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use futures::future::BoxFuture;
 use spine_proto::v1;
@@ -138,7 +141,12 @@ impl Serve {
         }
         let instance = Instance::new(client, registration, timing)?;
         let id = instance.id().to_owned();
-        let signals = watch::Sender::new(Signals { pulse: Instant::now(), health, is_stopping: false });
+        let signals = watch::Sender::new(Signals {
+            pulse: Instant::now(),
+            health,
+            meta: OwnMeta::new(),
+            is_stopping: false,
+        });
         let (state, states) = watch::channel(State::Stopped);
         let (report, registered) = oneshot::channel();
         let keeper = Keeper::new(instance, timing, signals.subscribe(), state);
@@ -188,6 +196,16 @@ impl ServiceGuard {
         let health = OwnHealth::new(status, &output.into());
         self.signals
             .send_if_modified(|signals| std::mem::replace(&mut signals.health, health) != signals.health);
+    }
+
+    /// Sets pairs of the instance's metadata, and removes those without a value, in one write in the background. The
+    /// guard keeps them so, also if it registers the instance again.
+    pub fn set_meta<'a>(&self, pairs: impl IntoIterator<Item = (&'a str, Option<String>)>) {
+        self.signals.send_if_modified(|signals| {
+            let before = signals.meta.clone();
+            signals.meta.extend(pairs.into_iter().map(|(key, value)| (key.to_owned(), value)));
+            signals.meta != before
+        });
     }
 
     /// Result of the latest report.
@@ -280,6 +298,9 @@ impl Timing {
         self.ttl / 3
     }
 }
+
+/// Metadata that the program has set or removed since its registration.
+type OwnMeta = BTreeMap<String, Option<String>>;
 
 /// Status and output that the program has set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

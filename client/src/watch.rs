@@ -53,6 +53,8 @@ pub enum Topic {
     },
     /// Names and statuses of the links.
     Links,
+    /// The versions of a secret. [`Secrets::follow`](crate::Secrets::follow) returns their values.
+    Secret(String),
 }
 
 impl Topic {
@@ -256,6 +258,7 @@ impl From<Topic> for v1::Topic {
             Topic::CopiedService { link, service } => {
                 WireTopic::CopiedService(v1::CopiedService { link, service })
             }
+            Topic::Secret(name) => WireTopic::Secret(name),
             Topic::Links => WireTopic::Links(v1::AllLinks {}),
         };
         Self { topic: Some(topic) }

@@ -153,7 +153,6 @@ impl Servers {
     }
 
     /// Address of that host.
-    #[cfg(feature = "resolver")]
     pub(super) fn host_address(&self) -> Option<&str> {
         self.agent.get().map(|agent| &*agent.address)
     }

@@ -27,7 +27,9 @@ const READ_AGAIN_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Holding {
     _key_watch: OwnedTask,
     pub(crate) place: QueuePlace,
+    /// Identity of the place in requests.
     pub(crate) fence: u64,
+    pub(crate) fencing_number: u64,
     /// Loss that the holder may have seen. It stays, even if the lease is renewed within its margin.
     loss: watch::Sender<Option<LeaseLost>>,
 }
@@ -35,7 +37,7 @@ pub(crate) struct Holding {
 impl Holding {
     pub(super) fn new(place: QueuePlace, first: v1::Place) -> Self {
         let loss = watch::Sender::new(None);
-        let fence = first.fence;
+        let v1::Place { fence, fencing_number, .. } = first;
         let requests = place.requests.within(READ_WITHIN);
         let deleted = loss.clone();
         let key_watch = place.lease.status().background().spawn(async move {
@@ -44,7 +46,7 @@ impl Holding {
             }
             deleted.send_replace(Some(LeaseLost::Ended));
         });
-        Self { _key_watch: OwnedTask(key_watch), place, fence, loss }
+        Self { _key_watch: OwnedTask(key_watch), place, fence, fencing_number, loss }
     }
 
     pub(crate) fn is_lost(&self) -> Option<LeaseLost> {

@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep};
 use super::claims::{Claims, PendingRelease, PlaceRecord};
 use crate::{
     error::{Error, Failure, Kind, Result, Retry},
+    kv::Kv,
     lease::{Lease, LeaseId, LeaseStatus, background_deadline},
-    pool::{Pool, jittered, longer},
+    pool::{Caller, Pool, jittered, longer},
 };
 
 /// Duration of the search for a place that a late request creates, and the pauses between its reads.
@@ -109,6 +110,13 @@ impl PlaceRequests {
     pub(super) async fn holder(&self) -> Result<v1::LockHolderResponse> {
         let consistency = v1::Consistency::Linearizable.into();
         self.pool.call(Kind::Read, v1::LockHolderRequest { name: self.name.clone(), consistency }).await
+    }
+
+    /// Reads the fencing number of a place from its key, because servers of 0.7.0 don't return it.
+    pub(super) async fn fencing_number(&self, place: &v1::Place) -> Result<u64> {
+        let kv = Kv::new(Caller { pool: self.pool.clone(), consistency: v1::Consistency::Linearizable });
+        let row = kv.get(place.key.clone()).await?.filter(|row| row.create_revision == place.fence);
+        Ok(row.map_or(0, |row| row.create_index).max(place.fence))
     }
 
     /// Waits until a read shows that the place is the first. A request that waits at a hung server looks like

@@ -11,11 +11,11 @@ use spine_proto::v1::{
 };
 
 use super::{
-    OwnHealth, Timing,
+    OwnHealth, OwnMeta, Timing,
     run::{ALIVE, Owner, Run},
 };
 use crate::{
-    Client, Registration,
+    Client, InstanceUpdate, Registration,
     error::{Error, Kind, Result},
     pool::Pool,
     registration::millis,
@@ -129,6 +129,16 @@ impl Instance {
             (true, false) | (false, true) => Reached::One,
             (false, false) => Reached::Neither,
         })
+    }
+
+    /// Writes the program's metadata, and keeps the rest.
+    pub(super) async fn write_meta(&self, node: &str, meta: &OwnMeta) -> Result<()> {
+        let update =
+            meta.iter().fold(InstanceUpdate::new(self.id()).node(node), |update, (key, value)| match value {
+                Some(value) => update.meta(key, value),
+                None => update.remove_meta(key),
+            });
+        self.client.catalog.update(update).await.map(drop)
     }
 
     /// Takes the instance out of the traffic. Returns false if it doesn't belong to this run. A maintenance would

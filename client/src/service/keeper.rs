@@ -13,7 +13,7 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    OwnHealth, State, Timing,
+    OwnHealth, OwnMeta, State, Timing,
     instance::{Instance, Reached},
     run::Owner,
 };
@@ -28,6 +28,8 @@ const REPORT_GAP_MIN: Duration = Duration::from_millis(50);
 const REPORT_DEADLINE_MIN: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings of a guard. Those in between are logged at the level `debug`.
 const WARNING_GAP_MIN: Duration = Duration::from_secs(30);
+/// Interval at which the program's metadata is written again. A restore may have brought back an earlier one.
+const META_REPEATED_EVERY: Duration = Duration::from_mins(1);
 /// First and longest pause before a failed removal is retried.
 const REMOVAL_PAUSE_MIN: Duration = Duration::from_millis(500);
 const REMOVAL_PAUSE_MAX: Duration = Duration::from_secs(15);
@@ -40,6 +42,7 @@ pub(super) struct Signals {
     /// Time at which its runtime was last seen to run.
     pub(super) pulse: Instant,
     pub(super) health: OwnHealth,
+    pub(super) meta: OwnMeta,
     pub(super) is_stopping: bool,
 }
 
@@ -52,6 +55,8 @@ pub(super) struct Keeper {
     may_have_copies: bool,
     /// Time since which the instance of another owner has been critical.
     other_critical_since: Option<Instant>,
+    /// Metadata that the instance is known to have, and since when.
+    written_meta: Option<(OwnMeta, Instant)>,
     warned_at: Option<Instant>,
     /// Set if a warning was logged about a state that still lasts.
     owes_recovery_event: bool,
@@ -71,6 +76,7 @@ impl Keeper {
             state,
             may_have_copies: false,
             other_critical_since: None,
+            written_meta: None,
             warned_at: None,
             owes_recovery_event: false,
         }
@@ -167,7 +173,7 @@ impl Keeper {
             let state = if signals.pulse.elapsed() >= self.timing.ttl {
                 State::Stalled
             } else {
-                self.report(&instance, node, &signals.health).await.unwrap_or_else(State::Failing)
+                self.report(&instance, node, &signals).await.unwrap_or_else(State::Failing)
             };
             retry = matches!(&state, State::Failing(error) if error.is_transient()).then(|| longer(retry));
             self.publish(state);
@@ -176,7 +182,8 @@ impl Keeper {
     }
 
     /// Reports once, and registers the instance again if it is missing.
-    async fn report(&mut self, instance: &Instance, node: &mut String, health: &OwnHealth) -> Result<State> {
+    async fn report(&mut self, instance: &Instance, node: &mut String, signals: &Signals) -> Result<State> {
+        let Signals { health, meta, .. } = signals;
         let mut reached = instance.report(node, health).await?;
         if reached == Reached::One {
             // Either somebody has removed one check, or a successor has registered between the two calls.
@@ -187,6 +194,7 @@ impl Keeper {
         }
         self.other_critical_since = None;
         if reached != Reached::Both {
+            self.written_meta = None;
             let registered = instance.register(health).await;
             self.may_have_copies |= registered.as_ref().is_err_and(|error| !error.is_not_applied());
             let former = std::mem::replace(node, registered?);
@@ -201,6 +209,13 @@ impl Keeper {
         }
         if let Err(error) = self.remove_copies(Some(node)).await {
             debug!(instance = instance.id(), %error, "can't look for copies of the instance");
+        }
+        let is_written =
+            |(written, at): &(OwnMeta, Instant)| written == meta && at.elapsed() < META_REPEATED_EVERY;
+        if !meta.is_empty() && !self.written_meta.as_ref().is_some_and(is_written) {
+            self.written_meta = None;
+            instance.write_meta(node, meta).await?;
+            self.written_meta = Some((meta.clone(), Instant::now()));
         }
         Ok(State::Registered { node: node.clone() })
     }

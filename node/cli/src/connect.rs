@@ -12,6 +12,7 @@ pub(super) mod status;
 use std::net::Ipv4Addr;
 
 use clap::{Args, Subcommand};
+use futures::stream::BoxStream;
 use spine_client::{Client, Error, proto};
 use spine_core::{InstanceId, InstanceKey, NameError, NodeName};
 use spine_xds::Identity;
@@ -47,7 +48,7 @@ enum ConnectCommand {
 }
 
 #[derive(Args, Debug)]
-struct Sidecar {
+pub(crate) struct Sidecar {
     /// Id of the instance that gets the sidecar
     #[arg(long = "sidecar-for", value_name = "ID", required_unless_present = "proxy_id")]
     instance: Option<String>,
@@ -107,6 +108,32 @@ impl Connect {
 }
 
 impl Sidecar {
+    /// Sidecar that was registered together with its instance.
+    pub(crate) fn of(node: &str, instance: &str, envoy: EnvoyOptions) -> Self {
+        Self {
+            instance: Some(instance.to_owned()),
+            proxy_id: None,
+            node: Some(node.to_owned()),
+            agent_addr: None,
+            port: None,
+            upstreams: Vec::new(),
+            envoy,
+        }
+    }
+
+    /// Runs Envoy as the registered proxy, until it ends or has been drained after the first of the `stops`.
+    pub(crate) async fn run_until(
+        &self,
+        stops: BoxStream<'_, ()>,
+        proxy: Proxy,
+        connection: &Connection,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        self.envoy.prepare(client, streams).await;
+        self.envoy.run_until(stops, proxy, connection, client, streams).await
+    }
+
     /// Node that the command has to name so that it means this host's instance.
     async fn node_on_host(
         &self,
@@ -124,7 +151,7 @@ impl Sidecar {
     }
 
     /// Registers the sidecar, unless it is named by its own id.
-    async fn register(&mut self, client: &Client) -> Result<Proxy, Failure> {
+    pub(crate) async fn register(&mut self, client: &Client) -> Result<Proxy, Failure> {
         let any = Ipv4Addr::UNSPECIFIED.into();
         if let Some(id) = &self.proxy_id {
             let node = match self.node.clone() {
@@ -180,9 +207,10 @@ fn local_http_client() -> reqwest::ClientBuilder {
     reqwest::Client::builder().no_proxy().tls_certs_only([]).redirect(reqwest::redirect::Policy::none())
 }
 
-fn upstream(text: &str) -> Result<proto::Upstream, &'static str> {
+/// Parses `SERVICE[:PORTNAME]=PORT`, or `SERVICE:PORT`.
+pub(crate) fn upstream(text: &str) -> Result<proto::Upstream, &'static str> {
     let form = "write a service and a local port, such as api=9001 or api:admin=9002";
-    let (service, port) = text.rsplit_once('=').ok_or(form)?;
+    let (service, port) = text.rsplit_once('=').or_else(|| text.rsplit_once(':')).ok_or(form)?;
     let (service, port_name) = service.split_once(':').unwrap_or((service, ""));
     Ok(proto::Upstream {
         service: service.into(),

@@ -5,7 +5,7 @@ mod member;
 mod options;
 mod ports;
 
-use std::{path::PathBuf, time::Duration};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use spine_client::{Builder, Client, Context, Error, TlsFiles, read_token_file};
 
@@ -196,9 +196,45 @@ impl Connection {
         Ok(self.builder_for(&addresses)?.follow_members(true).exactly_once(true).build()?)
     }
 
+    /// Creates a client for a command that keeps running. It also uses the members that it learns. An agent does that
+    /// itself, and isn't passed over: the host may have no other way to the servers.
+    pub(crate) async fn roaming_client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
+        let client = self.client(streams).await?;
+        // Any answer shows an agent, also an error. Without one, the command's own call says what is wrong.
+        let status = client.within(SEARCH_TIMEOUT.min(self.timeout)).members.server_status().await;
+        if client.host().is_some() || status.is_err_and(|error| !matches!(error, Error::Refused(_))) {
+            return Ok(client);
+        }
+        let client = self.following(&client)?;
+        Ok(if self.stale { client.stale() } else { client })
+    }
+
     /// Creates a client with the servers of another one, which also learns the present members of their cluster.
     pub(crate) fn following(&self, client: &Client) -> Result<Client, Error> {
         self.builder_for(&client.servers().join(","))?.follow_members(true).build()
+    }
+
+    /// Variables with the credential, for another program. An empty one counts as not set.
+    pub(crate) fn credential_variables(&self) -> [(&'static str, OsString); 2] {
+        let file = self.token_file.clone().ok().flatten();
+        [
+            ("SPINE_TOKEN", self.token.clone().unwrap_or_default().into()),
+            ("SPINE_TOKEN_FILE", file.unwrap_or_default().into()),
+        ]
+    }
+
+    /// Variables that give another command this connection.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
+        let TlsFiles { ca, certificate, key, server_name } = self.tls.clone();
+        let rest = [
+            ("SPINE_CONTEXT", "none".into()),
+            ("SPINE_ADDR", self.addr.clone().into()),
+            ("SPINE_CA_FILE", ca.unwrap_or_default().into()),
+            ("SPINE_CLIENT_CERT", certificate.unwrap_or_default().into()),
+            ("SPINE_CLIENT_KEY", key.unwrap_or_default().into()),
+            ("SPINE_TLS_SERVER_NAME", server_name.unwrap_or_default().into()),
+        ];
+        self.credential_variables().into_iter().chain(rest)
     }
 
     /// True if the credential comes from a file.

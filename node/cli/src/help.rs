@@ -31,7 +31,7 @@ const SHOWN_SETTINGS: [&str; 3] = ["name", "data_dir", "governance"];
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Run a server or an agent", &["dev", "init", "join", "serve", "move", "agent"]),
     ("Find out what is wrong", &["overview", "ui", "doctor", "audit", "health", "debug"]),
-    ("Services", &["service", "nodes", "maint", "query", "link", "sync"]),
+    ("Services", &["run", "service", "nodes", "maint", "query", "link", "sync"]),
     ("Keys, locks and secrets", &["kv", "watch", "lock", "lease", "secret"]),
     ("Service mesh", &["connect", "split", "rollout", "intention", "config", "gateway", "ca"]),
     ("Configuration in files", &["apply", "validate"]),

@@ -65,6 +65,9 @@ enum KvCommand {
         /// Number to store with the value
         #[arg(long, default_value_t = 0)]
         flags: u64,
+        /// Write the value even if it is unchanged. Instances of spine run then try a refused value again
+        #[arg(long)]
+        rewrite: bool,
         #[command(flatten)]
         condition: PutCondition,
     },
@@ -167,7 +170,7 @@ impl Kv {
                 list(&client, streams, format, key, keys_only, None).await
             }
             KvCommand::Get { key, revision, .. } => get(&client, streams, format, &key, revision).await,
-            KvCommand::Put { key, value, file, flags, condition } => {
+            KvCommand::Put { key, value, file, flags, rewrite, condition } => {
                 let value = value_to_put(streams, value, file.as_deref())?;
                 let guard = if condition.absent {
                     Some(Guard::Absent)
@@ -179,7 +182,7 @@ impl Kv {
                     value: value.into(),
                     flags,
                     guard: guard.map(Into::into),
-                    write_unchanged: false,
+                    write_unchanged: rewrite,
                     ..v1::PutRequest::default()
                 };
                 put(&client, streams, format, request).await

@@ -14,6 +14,7 @@ mod apply;
 mod audit;
 mod authority;
 mod ca;
+mod claim;
 mod cluster_ca;
 pub mod completion;
 mod config;
@@ -48,11 +49,13 @@ mod mirror;
 mod outages;
 mod overview;
 mod print;
+mod processes;
 mod progress;
 mod recover;
 mod rollout;
 mod rotate;
 mod rows;
+mod run;
 mod seal;
 mod secret;
 mod service;
@@ -66,6 +69,7 @@ mod upgrade;
 mod used_credentials;
 mod validate;
 mod watch;
+mod watchdog;
 
 use std::{
     io::{IsTerminal, Read, Write},
@@ -81,7 +85,7 @@ use futures::{FutureExt, future::BoxFuture};
 use indicatif::ProgressDrawTarget;
 use spine_server::config::{Malformed, Span};
 
-pub use self::{connect::answer_envoy, connection::Connection, exit::Exit, lock::answer_watchdog};
+pub use self::{connect::answer_envoy, connection::Connection, exit::Exit, watchdog::answer_watchdog};
 pub use self::{
     dev_marker::DevMarker,
     exit::{ADVICE, DIFFERS},
@@ -112,6 +116,8 @@ pub enum ClientCommand {
     Lease(lease::Lease),
     /// Run a command while holding a lock
     Lock(lock::Lock),
+    /// Run a program as an instance of a service, with its settings
+    Run(Box<run::Run>),
     /// Register, find and remove services
     Service(service::Service),
     /// List the nodes of the catalog
@@ -333,6 +339,7 @@ async fn dispatch(
         ClientCommand::Context(contexts) => contexts.run(streams).await,
         ClientCommand::Kv(kv) => kv.run(streams).await,
         ClientCommand::Lease(lease) => lease.run(streams).await,
+        ClientCommand::Run(run) => run.run(streams).await,
         ClientCommand::Service(service) => service.run(streams).await,
         ClientCommand::Nodes(nodes) => nodes.run(streams).await,
         ClientCommand::Split(split) => split.run(streams).await,

@@ -8,12 +8,9 @@
 //! ```
 //!
 //! The command leads its own process group, so that its child processes get the signals as well. A
-//! [`watchdog`] ends them if this process can't. The command gets the fencing number of the lock. Any resource
+//! [watchdog](crate::watchdog) ends them if this process can't. The command gets the fencing number of the lock. Any resource
 //! that it writes to should reject a lower number than it has seen, because a lock can't stop a machine that
 //! was suspended and continues after the lock was lost.
-
-mod processes;
-mod watchdog;
 
 use std::{
     ffi::OsString,
@@ -24,16 +21,16 @@ use std::{
 };
 
 use clap::Args;
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use spine_client::{Client, Error, Lease, LeaseLost, LockGuard};
 use tokio::{
     process::{Child, Command},
     time::{sleep, timeout},
 };
 
-pub use self::watchdog::answer_watchdog;
-use self::{processes::Processes, watchdog::Watchdog};
-use super::{Connection, Streams, duration, exit::Failure, signals::Signals};
+use super::{
+    Connection, Streams, duration, exit::Failure, processes::Processes, signals::Signals, watchdog::Watchdog,
+};
 
 /// Shortest time for renewals, as of any lease.
 const TTL_MIN: Duration = Duration::from_secs(2);
@@ -60,7 +57,7 @@ const FORWARDED_SIGNALS: [Signal; 6] =
     [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
 /// Signals by which a user ends the command.
-const ENDING_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+pub(super) const ENDING_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 
 /// Run a command while holding a lock. The environment variable `SPINE_FENCE` contains its fencing number. If
 /// the lock is lost, the command is ended. The exit code is that of the command, 7 if the lock was lost, and
@@ -89,10 +86,10 @@ pub struct Lock {
 impl Lock {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let mut signals = Signals::of(&FORWARDED_SIGNALS)?;
-        let client = self.connection.client(streams).await?;
+        let client = self.connection.roaming_client(streams).await?;
         // A separate lease. Revoking it releases the lock, or the position in the queue, at once.
         let lease = client.lease.grant(self.lease_ttl()).await?;
-        let mut watchdog = match Watchdog::start(self.grace) {
+        let mut watchdog = match Watchdog::start(self.grace, []) {
             Ok(watchdog) => watchdog,
             Err(error) => {
                 let line = format!(
@@ -116,7 +113,6 @@ impl Lock {
                 });
             }
         };
-        self.warn_of_sessions(&client, streams).await;
         let ended = self.run_command(&guard, &mut signals, &mut watchdog, streams).await;
         watchdog.dismiss();
         match (lease.revoke().await, &ended) {
@@ -129,22 +125,6 @@ impl Lock {
             }
         }
         ended
-    }
-
-    /// Says so if a session holds a lock of the same name in Consul's way. The two kinds don't exclude each other.
-    async fn warn_of_sessions(&self, client: &Client, streams: &mut Streams<'_>) {
-        let client = client.within(Duration::from_millis(500)).stale();
-        let keys = [self.name.clone(), format!("{}/.lock", self.name.trim_end_matches('/'))];
-        let rows = futures::future::join_all(keys.map(async |key| client.kv.get(key).await)).await;
-        for row in rows.into_iter().flatten().flatten().filter(|row| row.lock.is_some()) {
-            let key = String::from_utf8_lossy(&row.key);
-            // The lock is held, so a closed pipe must not end the command.
-            let _ = writeln!(
-                streams.err,
-                "warning: a session holds the key {key:?}, as `consul lock` does. That lock and this one don't exclude each \
-                 other; use one kind for all programs"
-            );
-        }
     }
 
     /// Time that the command needs to end.
@@ -190,8 +170,8 @@ impl Lock {
             .kill_on_drop(true)
             .spawn();
         let child = spawned.map_err(|error| start_error(program, &error))?;
-        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        Ok((child, Processes::of_group(group.expect("nothing has waited for the child"))))
+        let processes = Processes::of_child(&child);
+        Ok((child, processes))
     }
 
     /// Runs the command, until it and its processes have ended.
@@ -266,7 +246,7 @@ impl Lock {
     }
 }
 
-fn exit_of(status: ExitStatus) -> Result<(), Failure> {
+pub(super) fn exit_of(status: ExitStatus) -> Result<(), Failure> {
     match status_code(status) {
         0 => Ok(()),
         code => Err(Failure::Command(code)),
@@ -279,7 +259,7 @@ pub(super) fn status_code(status: ExitStatus) -> u8 {
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
-fn number(signal: Signal) -> u8 {
+pub(super) fn number(signal: Signal) -> u8 {
     u8::try_from(signal.as_raw()).unwrap_or_default()
 }
 

@@ -1,4 +1,4 @@
-//! Processes of the command that runs under a lock.
+//! Processes of a command that `spine lock` or `spine run` has started.
 //!
 //! They are the members of the command's process group, and their descendants in other groups, as `timeout`
 //! and `setsid` make them. A process that has left the group and whose parent has ended is a daemon, and isn't
@@ -13,7 +13,10 @@ use rustix::{
     },
 };
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    process::Child,
+    time::{sleep, timeout},
+};
 
 /// Interval at which processes that are to end are looked for.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -21,7 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(25);
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Processes of a command.
-pub(super) struct Processes {
+pub(crate) struct Processes {
     group: Pid,
     /// False once the group has ended. Its number may be given to another group during the grace.
     has_group: bool,
@@ -45,16 +48,22 @@ struct Process {
 
 impl Processes {
     /// Processes of the command that leads this group.
-    pub(super) fn of_group(group: Pid) -> Self {
+    pub(crate) fn of_group(group: Pid) -> Self {
         Self { group, has_group: true, others: BTreeSet::new() }
     }
 
-    pub(super) fn group(&self) -> Pid {
+    /// Processes of a child that has just been started in a group of its own.
+    pub(crate) fn of_child(child: &Child) -> Self {
+        let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        Self::of_group(group.expect("nothing has waited for the child"))
+    }
+
+    pub(crate) fn group(&self) -> Pid {
         self.group
     }
 
     /// Looks for the processes. Returns true if any of them runs.
-    pub(super) fn find(&mut self) -> bool {
+    pub(crate) fn find(&mut self) -> bool {
         let probed = test_kill_process_group(self.group);
         self.has_group &= probed != Err(Errno::SRCH);
         let Some(mut rest) = running_processes() else {
@@ -75,7 +84,7 @@ impl Processes {
     }
 
     /// Sends a signal to the group.
-    pub(super) fn signal_group(&mut self, signal: Signal) {
+    pub(crate) fn signal_group(&mut self, signal: Signal) {
         // The signal may end the parents by which the others are found.
         self.find();
         if self.has_group {
@@ -84,13 +93,13 @@ impl Processes {
     }
 
     /// Returns true once for each time that the command was stopped. Only its parent can learn that.
-    pub(super) fn command_has_stopped(&self) -> bool {
+    pub(crate) fn command_has_stopped(&self) -> bool {
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
         matches!(waitid(WaitId::Pid(self.group), options), Ok(Some(_)))
     }
 
     /// Sends a signal to the processes outside of the group.
-    pub(super) fn signal_others(&mut self, signal: Signal) {
+    pub(crate) fn signal_others(&mut self, signal: Signal) {
         self.find();
         for process in self.others.iter().filter_map(|id| Pid::from_raw(id.number)) {
             let _ = kill_process(process, signal);
@@ -98,13 +107,13 @@ impl Processes {
     }
 
     /// Sends a signal to all processes.
-    pub(super) fn signal(&mut self, signal: Signal) {
+    pub(crate) fn signal(&mut self, signal: Signal) {
         self.signal_group(signal);
         self.signal_others(signal);
     }
 
     /// Waits up to `grace` for all processes to end, and kills the rest. Returns false if some still run.
-    pub(super) async fn end_within(&mut self, grace: Duration) -> bool {
+    pub(crate) async fn end_within(&mut self, grace: Duration) -> bool {
         let ending = async {
             while self.find() {
                 sleep(LOOK_EVERY).await;
@@ -152,7 +161,7 @@ fn read_process(number: i32) -> Option<Process> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::process::{Child, Command};
+    use tokio::process::Command;
 
     use super::*;
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::Serialize;
 use spine_client::proto as v1;
+use spine_core::ValueChange;
 
 use super::print::Row;
 
@@ -380,6 +381,11 @@ impl From<v1::Endpoint> for EndpointRow {
 }
 
 impl EndpointRow {
+    /// True for an instance that gets values from `spine run`.
+    pub(super) fn has_values(&self) -> bool {
+        self.instance.meta.contains_key(ValueChange::APPLIED_META)
+    }
+
     /// Output of the check that determines the instance's status. Empty if the instance is passing.
     fn reason(&self) -> String {
         let mut worst = self.checks.iter().filter(|check| check.status == self.status);
@@ -407,6 +413,25 @@ impl Row for EndpointRow {
             instance.tags.join(","),
             self.reason(),
         ]
+    }
+}
+
+/// An instance with its health, and with the values that it has applied or refused.
+#[derive(Debug, Serialize)]
+pub(super) struct ValuesRow(pub(super) EndpointRow);
+
+impl Row for ValuesRow {
+    const HEADER: &'static [&'static str] =
+        &["NODE", "ID", "ADDRESS", "PORT", "STATUS", "TAGS", "VALUES", "REASON"];
+    const OPTIONAL: &'static [&'static str] = &["TAGS"];
+
+    fn cells(&self) -> Vec<String> {
+        let meta = &self.0.instance.meta;
+        let applied = meta.get(ValueChange::APPLIED_META).map(|index| format!("applied {index}"));
+        let values: Vec<_> = applied.into_iter().chain(meta.get(ValueChange::META).cloned()).collect();
+        let mut cells = self.0.cells();
+        cells.insert(cells.len() - 1, values.join(", "));
+        cells
     }
 }
 

@@ -21,7 +21,7 @@ use super::{
     exit::Failure,
     history::History,
     outages, print,
-    rows::{EndpointRow, NodeRow, ServiceRow, TargetRow},
+    rows::{EndpointRow, NodeRow, ServiceRow, TargetRow, ValuesRow},
 };
 
 /// Register, find and remove services.
@@ -116,6 +116,15 @@ struct Register {
     /// the server that gets the request]
     #[arg(long, default_value = "")]
     node: String,
+    #[command(flatten)]
+    labels: Labels,
+    #[command(flatten)]
+    check: Check,
+}
+
+/// Options by which callers choose among instances.
+#[derive(Args, Debug)]
+pub(crate) struct Labels {
     /// Version, which `resolve` can select
     #[arg(long)]
     version: Option<String>,
@@ -128,8 +137,16 @@ struct Register {
     /// Metadata; may be repeated
     #[arg(long = "meta", value_name = "KEY=VALUE", value_parser = pair)]
     meta: Vec<(String, String)>,
-    #[command(flatten)]
-    check: Check,
+}
+
+impl Labels {
+    pub(crate) fn add_to(&self, mut registration: Registration) -> Registration {
+        if let Some(version) = &self.version {
+            registration = registration.version(version);
+        }
+        registration = self.tags.iter().fold(registration.weight(self.weight), |it, tag| it.tag(tag));
+        self.meta.iter().fold(registration, |it, (key, value)| it.meta(key, value))
+    }
 }
 
 #[derive(Args, Debug)]
@@ -237,6 +254,13 @@ impl Service {
                     return Err(unregistered(&service));
                 }
                 let rows: Vec<_> = endpoints.into_iter().map(EndpointRow::from).collect();
+                if rows.iter().any(EndpointRow::has_values) {
+                    return Ok(print::rows(
+                        streams,
+                        format,
+                        &Vec::from_iter(rows.into_iter().map(ValuesRow)),
+                    )?);
+                }
                 Ok(print::rows(streams, format, &rows)?)
             }
             ServiceCommand::History(history) => history.run(&client, streams, format).await,
@@ -350,16 +374,11 @@ async fn register(
 }
 
 fn registration(arguments: Register) -> Registration {
-    let Register { service, address, port, id, node, version, weight, tags, meta, check } = arguments;
-    let mut registration = Registration::new(&service, &address, port).node(&node).weight(weight);
+    let Register { service, address, port, id, node, labels, check } = arguments;
+    let mut registration = labels.add_to(Registration::new(&service, &address, port).node(&node));
     if let Some(id) = id.or_else(|| address.is_empty().then(|| service.clone())) {
         registration = registration.id(&id);
     }
-    if let Some(version) = version {
-        registration = registration.version(&version);
-    }
-    registration = tags.iter().fold(registration, |registration, tag| registration.tag(tag));
-    registration = meta.iter().fold(registration, |registration, (key, value)| registration.meta(key, value));
     match check_definition(check) {
         Some(check) => registration.check(check),
         None => registration,

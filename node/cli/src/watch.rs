@@ -35,6 +35,9 @@ pub struct Watch {
     /// Watch the keys with this prefix; may be repeated
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<String>,
+    /// Watch this secret; may be repeated. Events don't contain its value
+    #[arg(long = "secret", value_name = "NAME")]
+    secrets: Vec<String>,
     /// Watch the instances of this service and their checks; may be repeated
     #[arg(long = "service", value_name = "SERVICE")]
     services: Vec<String>,
@@ -59,6 +62,7 @@ impl Watch {
             if key.ends_with('/') { Topic::prefix(key.clone()) } else { Topic::key(key.clone()) }
         }));
         topics.extend(self.prefixes.iter().cloned().map(Topic::prefix));
+        topics.extend(self.secrets.iter().cloned().map(Topic::Secret));
         topics.extend(self.services.iter().cloned().map(Topic::Service));
         topics.extend(self.nodes.iter().cloned().map(Topic::Node));
         if self.members {
@@ -71,7 +75,7 @@ impl Watch {
     }
 
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let client = self.connection.client(streams).await?;
+        let client = self.connection.roaming_client(streams).await?;
         let mut request = client.watch.topics(self.topics());
         if let Some(index) = self.from {
             request = request.after(index);

@@ -189,6 +189,9 @@ pub enum Topic {
     Links,
     /// Instances in the copy of a link: those of one service, or all.
     Copy(Arc<str>, Option<ServiceName>),
+    /// One secret. The state doesn't store an index for this topic: it is that of the newest version, or that of
+    /// [`Topic::Secrets`] while there is none.
+    Secret(Arc<str>),
 }
 
 impl Topic {
@@ -216,6 +219,7 @@ impl Topic {
             | Self::Governance
             | Self::Audit
             | Self::Secrets
+            | Self::Secret(_)
             | Self::PreparedQueries
             | Self::ConfigEntries
             | Self::ConfigEntry(_)
@@ -275,7 +279,7 @@ impl Change {
             Self::Member(..) | Self::MemberStatus(..) => vec![Topic::Members],
             Self::CaRoots(_) => vec![Topic::CaRoots],
             Self::Governance(_) => vec![Topic::Governance],
-            Self::Secret(_) => vec![Topic::Secrets],
+            Self::Secret(name) => vec![Topic::Secrets, Topic::Secret(name.clone())],
             Self::Stored(StoredItem::Query { .. }, _) => vec![Topic::PreparedQueries],
             Self::Stored(StoredItem::ConfigEntry(key), _) => {
                 vec![Topic::ConfigEntries, Topic::ConfigKind(key.kind), Topic::ConfigEntry(key.clone())]
@@ -351,7 +355,7 @@ impl State {
     pub fn is_quiet(&self, interest: &[Topic], since: Index) -> bool {
         // The indexes of these topics also rise without an event that touches them.
         let has_risen = |topic: &Topic| {
-            matches!(topic, Topic::Audit | Topic::ConfigEntry(_) | Topic::ConfigKind(_))
+            matches!(topic, Topic::Audit | Topic::ConfigEntry(_) | Topic::ConfigKind(_) | Topic::Secret(_))
                 && self.newest(topic) > since
         };
         if since < self.index_floor() || interest.iter().any(has_risen) {

@@ -23,6 +23,10 @@ pub enum Feature {
     InferredHeartbeats,
     /// A registration that replaces checks keeps the one for a lost address.
     LostAddressesOutlastRegistrations,
+    /// The key `NAME/.lock` of `consul lock` can't be locked while the queue `NAME` has a place.
+    ConsulLocksWaitForQueues,
+    /// Consul's sessions can also be used with the rights of leases, without the right `session`.
+    SessionsHaveRightsOfLeases,
 }
 
 impl Feature {
@@ -39,7 +43,9 @@ impl Feature {
             | Self::LostLocksOfSilentHosts
             | Self::ServerMachinesAreHosts
             | Self::InferredHeartbeats
-            | Self::LostAddressesOutlastRegistrations => 11,
+            | Self::LostAddressesOutlastRegistrations
+            | Self::ConsulLocksWaitForQueues
+            | Self::SessionsHaveRightsOfLeases => 11,
         }
     }
 }

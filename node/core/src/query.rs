@@ -42,6 +42,7 @@ mod summaries;
 mod timeline;
 mod transactions;
 mod user_events;
+mod value_changes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -96,6 +97,7 @@ pub use self::{
     timeline::{AuthorOf, CountsUntil, RecentChanges, TimeOf, TimelinePage},
     transactions::{ReadCatalogTxn, ReadTxn},
     user_events::NewestUserEvents,
+    value_changes::{ChangeStage, RefusedValues, ValueChange},
 };
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},

@@ -311,7 +311,10 @@ impl State {
         command.check()?;
         self.admits(command)?;
         self.check_authorization(&request.authorization, || {
-            needs.map_or_else(|| Needs::at_apply(author, self).command(command).into(), Cow::Borrowed)
+            needs.map_or_else(
+                || Needs::at_apply(&request.authorization, self).command(command).into(),
+                Cow::Borrowed,
+            )
         })?;
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
@@ -592,6 +595,10 @@ impl State {
             Topic::Callers(_) => self.newest(&Topic::Instances),
             Topic::Endpoints(service) => self.newest_endpoint(service),
             Topic::ConfigEntry(_) | Topic::ConfigKind(_) => self.newest_config(topic),
+            Topic::Secret(name) => match self.secrets.get(name) {
+                Some(secret) => secret.newest().index.max(self.touched.gone.floor),
+                None => self.newest(&Topic::Secrets),
+            },
             other => self.touched.newest(&self.topic_key(other.clone())),
         };
         changed.max(self.index_floor())

@@ -28,7 +28,10 @@ impl Touched {
     pub fn touch(&mut self, topic: Topic, index: Index) {
         // Their indexes follow from other rows. Storing them would change the digest of states at every
         // feature level.
-        if matches!(topic, Topic::ConfigEntry(_) | Topic::ConfigKind(_) | Topic::Callers(_)) {
+        if matches!(
+            topic,
+            Topic::ConfigEntry(_) | Topic::ConfigKind(_) | Topic::Callers(_) | Topic::Secret(_)
+        ) {
             return;
         }
         self.gone.remove(&topic);

@@ -373,7 +373,7 @@ impl AccessControl {
         if is_open || !write.needs_credential() {
             return Ok(authorization(author, Vec::new()));
         }
-        let needs = write.needs(Needs::of(&author, state).numbered(id));
+        let needs = write.needs(Needs::of(&author, principal.ok(), state).numbered(id));
         self.enforce(state, authorizer, sender.dialect, principal, &needs)?;
         if let Ok(holder) = &holder
             && !holder.may_register_at(|| write.addresses(state))

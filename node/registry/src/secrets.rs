@@ -19,6 +19,7 @@ use crate::{
     read::Read,
     registry::{Context, Error, Registry},
     seal::{self, KeyId, MemberSealKeys, SealKeys, Sealed, SecretKey, UnsealError},
+    view::View,
 };
 
 /// Attempts to write the next version while others write the same secret.
@@ -131,10 +132,23 @@ pub async fn read(
     name: &str,
     version: Option<u64>,
 ) -> Result<Option<Plain>, Error> {
-    let Some(found) = registry.read(cx, &OneSecret(name.into()), None).await?.value else {
+    read_in(registry, &registry.consistent_view(cx).await?, name, version)
+}
+
+/// The same in a view that the caller has waited for.
+///
+/// # Errors
+/// As for [`read()`].
+pub fn read_in(
+    registry: &dyn Registry,
+    view: &View,
+    name: &str,
+    version: Option<u64>,
+) -> Result<Option<Plain>, Error> {
+    let Some(found) = view.ask(&OneSecret(name.into()))?.value else {
         return Ok(None);
     };
-    if cx.dialect != Dialect::Internal && is_client_secret(registry, name) {
+    if view.context().dialect != Dialect::Internal && is_client_secret(registry, name) {
         return Err(Error::Unsafe(
             "the client secret of an auth method can be replaced, but not read".into(),
         ));

@@ -25,7 +25,7 @@ pub(crate) fn by_default_route(like: IpAddr) -> Option<IpAddr> {
 }
 
 /// Address under which other machines probably reach this one. `other` is one of them.
-pub(crate) fn find(other: Option<IpAddr>) -> Option<IpAddr> {
+pub fn find(other: Option<IpAddr>) -> Option<IpAddr> {
     let found = other.and_then(towards).or_else(|| by_default_route(Ipv4Addr::UNSPECIFIED.into()));
     found.or_else(only_one).or_else(|| by_default_route(Ipv6Addr::UNSPECIFIED.into()))
 }

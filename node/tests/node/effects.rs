@@ -31,7 +31,7 @@ const TAKE_NOTHING_AWAY: &str = "app, audit, audit verify, auth-method list, aut
     invite cluster, invite host, invite list, invite operator, invite server, kv export, kv get, kv history, kv \
     list, lease get, lease grant, lease list, lease renew, link add, link list, lock, login, maint delete, maint \
     list, maint show, manual, members, members transfer, mirror compare, mirror consul, mirror etcd, mirror import, \
-    mirror status, nodes, overview, policy list, policy show, query list, query show, role list, role show, seal \
+    mirror status, nodes, overview, policy list, policy show, query list, query show, role list, role show, run, seal \
     status, secret get, secret list, secret put, secret rotate, service history, service list, service resolve, \
     snapshot export, snapshot inspect, snapshot restore, snapshot save, sync kubernetes, sync status, tls init, tls \
     status, token list, token show, ui, upgrade status, validate, version, watch, whoami";

@@ -188,6 +188,12 @@ class Spine:
         """
         return self._transport.run(secrets.read(name, version))
 
+    def watch_secret(self, name: str) -> Iterator[bytes | None]:
+        """Yields the value of a secret at once, and again after each change, as `watch` does for a key."""
+        watch = secrets.watch(name)
+        while True:
+            yield self._transport.run(watch.change())
+
     def put_secret(self, name: str, value: bytes | str, *, expected: int | None = None) -> int:
         """Stores the next version of a secret, and returns its number. Older versions stay readable.
 

@@ -63,7 +63,7 @@ def delete(key: str, expected: int | None = None) -> Operation[None]:
 
 
 class KeyWatch[T]:
-    """Progress in following a key, or the keys with a prefix."""
+    """Progress in following a key, the keys with a prefix, or a secret."""
 
     def __init__(self, request: Request, decode: Callable[[Answer], T]) -> None:
         """Starts before the first state. `request` reads the keys, and `decode` its response."""

@@ -80,6 +80,8 @@ class Answer:
     is_stale: bool = False
     #: Address of the host whose agent has returned a list of instances; empty if a server has.
     host_address: str = ""
+    #: Revision that created the key which a session has acquired; 0 from a server that doesn't say it.
+    create_revision: int = 0
 
     @property
     def is_filtered(self) -> bool:

@@ -3,7 +3,9 @@
 A lock is a queue. Each client creates a session, and a key `NAME/SESSION` that ends with it: its *place*. The oldest
 place holds the lock. `spine lock` and the Rust client use the same keys, so all of them exclude each other.
 
-- The fencing number is the index at which the place was created. Places hold the lock in that order.
+- Places hold the lock in the order of their creation. The fencing number is the larger of a place's create index and
+  create revision, as in the other clients.
+- `NAME/.lock` is the key of `consul lock`. It is a place while a session holds it.
 - A session never ends before its TTL has passed since its last renewal arrived. The client counts from the moment at
   which it sent that renewal, and gives the lock up a margin earlier, so that the holder has time to stop.
 - A holder renews its session and watches its key side by side, so that neither waits for the other.
@@ -68,7 +70,8 @@ class Place:
         self._clock = clock
         self._session: str | None = None
         self._renewed_at = 0.0
-        self._fence = 0
+        self._create_index = 0
+        self._create_revision = 0
         # Index of the last response about the key. 0: the next query is answered at once.
         self._watched_index = 0
         # Index of the key after somebody has taken it from its session, with which it then doesn't end.
@@ -95,8 +98,8 @@ class Place:
                     self._lose("its key was deleted")
                 elif ahead is None:
                     if self.remaining():
-                        self._fence, self._watched_index = own.create_index, index
-                        return self._fence
+                        self._create_index, self._watched_index = own.create_index, index
+                        return max(self._create_index, self._create_revision)
                 elif self._clock() >= give_up_at:
                     raise LockBusy(f"the lock {self.name!r} is still held by another client after {timeout:g} s")
                 else:
@@ -180,7 +183,7 @@ class Place:
             self._watched_index = 0
             return
         self._watched_index = answer.index
-        if entry is None or entry.create_index != self._fence:
+        if entry is None or entry.create_index != self._create_index:
             self._lose("its key was deleted")
         elif (session := answer.json()[0].get("Session")) != self._session:
             self._detached_index = None if session else entry.index
@@ -194,8 +197,10 @@ class Place:
         created = (yield Request("PUT", "/v1/session/create", body=body, timeout=self._step)).done().json()
         self._session = created["ID"]
         request = Request("PUT", keys.path(self._key), {"acquire": created["ID"]}, b"", timeout=self._step)
-        if (yield request).done().json() is not True:
+        acquired = (yield request).done()
+        if acquired.json() is not True:
             raise SpineError(f"the registry didn't create the key {self._key!r} for its session")
+        self._create_revision = acquired.create_revision
 
     def _renew(self, delay: float) -> Operation[None]:
         # Not later than the real moment, because a pause never ends early.
@@ -223,6 +228,8 @@ class Place:
         for place in sorted(places, key=lambda place: (place.create_index, place.key)):
             if place.key == self._key:
                 return place, ahead, answer.index
+            if place.key not in locked and place.key == prefix + ".lock":
+                continue
             if place.key not in locked and not _PLACE_NAME.fullmatch(place.key[len(prefix) :]):
                 raise SpineError(
                     f"key {place.key!r} is no place in the queue of the lock {self.name!r}, and would hold it for ever:"

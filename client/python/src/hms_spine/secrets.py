@@ -5,6 +5,7 @@ from typing import Any
 from urllib.parse import quote
 
 from .exceptions import NotFound, SpineError, Unavailable
+from .keys import KeyWatch
 from .message import Answer, Operation, Request
 
 
@@ -13,6 +14,11 @@ def read(name: str, version: int | None = None) -> Operation[bytes]:
     query = {} if version is None else {"version": str(version)}
     answer = _found((yield Request("GET", _path(name), query)))
     return base64.b64decode(_field(answer, "Value"))
+
+
+def watch(name: str) -> KeyWatch[bytes | None]:
+    """Creates the watch of a secret's value."""
+    return KeyWatch(Request("GET", _path(name)), _value_in)
 
 
 def write(name: str, value: bytes | str, expected: int | None = None) -> Operation[int]:
@@ -47,6 +53,10 @@ def newest(prefix: str = "") -> Operation[dict[str, int]]:
         if not rows or not _field(page, "More"):
             return found
         query = {"prefix": prefix, "after": rows[-1]["Name"]}
+
+
+def _value_in(answer: Answer) -> bytes | None:
+    return None if answer.status == 404 else base64.b64decode(_field(answer.done(), "Value"))
 
 
 def _write(name: str, query: dict[str, str], body: bytes) -> Operation[int]:

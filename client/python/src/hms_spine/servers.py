@@ -216,7 +216,8 @@ def answer_of(response: http.client.HTTPResponse, body: bytes, *, has_token: boo
         visibility = Visibility.UNKNOWN
     link_age = _number_in(response.headers, "X-Spine-Link-Age")
     index, host_address = index_of(response.headers), response.headers.get("X-Spine-Host-Address", "")
-    return Answer(response.status, body, index, visibility, link_age=link_age, host_address=host_address)
+    answer = Answer(response.status, body, index, visibility, link_age=link_age, host_address=host_address)
+    return replace(answer, create_revision=_number_in(response.headers, "X-Spine-Create-Revision"))
 
 
 def index_of(headers: http.client.HTTPMessage) -> int:

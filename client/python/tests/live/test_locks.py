@@ -95,6 +95,22 @@ def test_python_and_the_command_line_exclude_each_other(spine: AnySpine, server:
         assert lock.is_held
 
 
+def test_python_and_the_command_line_count_together(spine: AnySpine, server: Server) -> None:
+    command = [os.environ["SPINE_BIN"], "lock", "--addr", server.grpc, "job", "--", "printenv", "SPINE_FENCE"]
+    fences = []
+    for _ in range(3):
+        with spine.lock("job") as lock:
+            fences.append(lock.fence)
+        fences.append(int(subprocess.check_output(command)))
+    assert fences == sorted(set(fences))
+
+
+def test_a_free_key_of_consul_lock_holds_nothing(spine: AnySpine) -> None:
+    spine.put("job/.lock", "")
+    with spine.lock("job", timeout=0) as lock:
+        assert lock.is_held
+
+
 def test_a_cancelled_task_leaves_the_queue(server: Server) -> None:
     spine = aio.Spine(server.url)
 

@@ -76,11 +76,10 @@ def test_keys_that_the_token_may_not_see_are_not_called_missing(connect: Connect
         spine.get("app/color")
 
 
-def test_a_lock_needs_its_keys_and_a_session(connect: Connect, governed: Server) -> None:
+def test_a_lock_needs_only_its_keys(connect: Connect, governed: Server) -> None:
     keys, session = 'key_prefix "job/" { policy = "write" }\n', 'session_prefix "" { policy = "write" }\n'
-    for rules in (keys, session):
-        with pytest.raises(Forbidden), connect(governed.url, token=governed.token(rules)).lock("job"):
-            pytest.fail("the block runs without the right")
+    with pytest.raises(Forbidden), connect(governed.url, token=governed.token(session)).lock("job"):
+        pytest.fail("the block runs without the right")
     connect(governed.url, token=MANAGEMENT).put("other", "hidden")
-    with connect(governed.url, token=governed.token(keys + session)).lock("job", timeout=0) as lock:
-        assert not lock.wait_lost(1)
+    with connect(governed.url, token=governed.token(keys)).lock("job", timeout=0, ttl=10) as lock:
+        assert not lock.wait_lost(10)

@@ -19,7 +19,7 @@ use crate::{Connection, Streams, exit::Failure, grant::lifetime, items::stored};
 /// Prefix of the records of `spine apply` and of the mirror.
 const OWN_KEYS: &str = "spine/";
 
-/// Give an application a token for its service and its keys, or a user for etcd's API. A repeated command changes
+/// Give an application a token for its service, its keys and its secrets, or a user for etcd's API. A repeated command changes
 /// nothing, as long as the file has a valid credential.
 #[derive(Args, Debug)]
 pub(super) struct App {
@@ -31,7 +31,7 @@ pub(super) struct App {
     /// Make a user with a password for etcd's API, instead of a token
     #[arg(long)]
     etcd: bool,
-    /// Allow Consul's sessions, which its locks need. The application can then end those of all others, too
+    /// Allow it to read and end all of Consul's sessions. Its own locks don't need that
     #[arg(long, conflicts_with = "etcd")]
     consul_sessions: bool,
     /// File for the token or the password, which only you can read
@@ -40,7 +40,7 @@ pub(super) struct App {
     /// Time after which the token expires [default: never]
     #[arg(long, value_parser = lifetime, value_name = "TIME", conflicts_with = "etcd")]
     ttl: Option<Duration>,
-    /// Replace a policy app-NAME that has other rules, or the password of a user that exists
+    /// Replace a policy app-NAME that has other rules or reads no secrets, or the password of a user that exists
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -132,12 +132,17 @@ impl App {
     }
 
     async fn write_policy(&self, client: &Client, name: &str) -> Result<(), Failure> {
-        let rules = self.rules(client.governance.status().await?.public_discovery());
+        let mut rules = self.rules(client.governance.status().await?.public_discovery());
         let present = client.objects().get(v1::ObjectKind::Policy, name).await?;
         let present_rules =
             present.as_ref().and_then(stored::<Policy>).and_then(|it| it.object.rules).unwrap_or_default();
         // Where public discovery stands in for a rule, nothing is lost.
-        let covered = self.rules(false);
+        let secrets = format!("secret_prefix {} {{ policy = \"read\" }}\n", json!(format!("{}/", self.name)));
+        let covered = self.rules(false) + &secrets;
+        // Whoever has a token of an existing policy must not get secrets by a repeated command.
+        if present.is_none() || self.replace || present_rules.contains(&secrets) {
+            rules += &secrets;
+        }
         let lost: Vec<_> =
             present_rules.lines().filter(|line| !covered.lines().any(|new| new == *line)).collect();
         if !lost.is_empty() && !self.replace {

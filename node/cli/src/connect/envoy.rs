@@ -13,6 +13,10 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use rustix::process::Signal;
 use spine_client::Client;
 use spine_xds::{
@@ -91,6 +95,19 @@ pub(crate) struct Proxy {
 }
 
 impl EnvoyOptions {
+    /// Default options for this program.
+    pub(crate) fn of(envoy_binary: PathBuf, metrics_port: Option<u16>) -> Self {
+        Self {
+            metrics_port,
+            admin_bind: None,
+            xds: XdsProtocol::default(),
+            envoy_binary,
+            drain_time: None,
+            bootstrap: false,
+            arguments: Vec::new(),
+        }
+    }
+
     /// Fails if the options can't work, or Envoy is needed and missing, so that nothing is registered for it.
     pub(crate) fn validate(&self) -> Result<(), Failure> {
         self.check_admin()?;
@@ -134,6 +151,25 @@ impl EnvoyOptions {
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
+        if self.bootstrap {
+            return self.run_until(stream::pending().boxed(), proxy, connection, client, streams).await;
+        }
+        let stops = stream::unfold(Signals::of(&[Signal::TERM, Signal::INT])?, async |mut signals| {
+            signals.next().await;
+            Some(((), signals))
+        });
+        self.run_until(stops.boxed(), proxy, connection, client, streams).await
+    }
+
+    /// The same, with other orders to stop than signals. The first one begins the drain, and the second one ends it.
+    pub(super) async fn run_until(
+        &self,
+        stops: BoxStream<'_, ()>,
+        proxy: Proxy,
+        connection: &Connection,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
         let mut bootstrap = EnvoyBootstrap {
             identity: proxy.identity,
             servers: Servers { addresses: Vec::new(), tls: None },
@@ -146,7 +182,8 @@ impl EnvoyOptions {
         let token = connection.credential()?;
         if !self.bootstrap {
             let relay = Relay::new(connection.clone(), connection.following(client)?);
-            return match self.supervise(bootstrap, relay, proxy.registration.as_ref(), streams).await? {
+            return match self.supervise(stops, bootstrap, relay, proxy.registration.as_ref(), streams).await?
+            {
                 0 => Ok(()),
                 code => Err(Failure::Command(code)),
             };
@@ -164,12 +201,12 @@ impl EnvoyOptions {
     /// Returns Envoy's exit code.
     async fn supervise(
         &self,
+        mut stops: BoxStream<'_, ()>,
         mut bootstrap: EnvoyBootstrap,
         relay: Relay,
         sidecar: Option<&OwnRegistration>,
         streams: &mut Streams<'_>,
     ) -> Result<u8, Failure> {
-        let mut stops = Signals::of(&[Signal::TERM, Signal::INT])?;
         // Envoy opens its logs again for the second one.
         let mut others = Signals::of(&[Signal::HUP, Signal::USR1])?;
         let _claim = match sidecar {

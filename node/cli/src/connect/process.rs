@@ -17,7 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{exit::Failure, lock::status_code};
+use crate::{exit::Failure, lock::status_code, watchdog::own_program};
 
 /// First argument of this program if it is to become Envoy. The id of its parent and Envoy's command line follow.
 const ARGUMENT: &str = "become-envoy";
@@ -57,9 +57,7 @@ impl EnvoyProcess {
     pub(super) fn start(program: &Path, arguments: &[OsString], bootstrap: File) -> Result<Self, Failure> {
         let mut command = Command::new(program);
         if IS_OFFERED.load(Ordering::Relaxed) {
-            // The file of this program may have been replaced while it waited for its ports.
-            let own = Path::new("/proc/self/exe");
-            command = Command::new(if own.exists() { own.to_owned() } else { std::env::current_exe()? });
+            command = Command::new(own_program()?);
             command.arg(ARGUMENT).arg(std::process::id().to_string()).arg(program);
         }
         // Signals of the terminal must reach only the command, which drains Envoy first.

@@ -3,15 +3,17 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    os::unix::net::UnixListener,
     time::Duration,
 };
 
 use spine_client::{Client, proto};
 use spine_core::InstanceKey;
-use tokio::{net::TcpSocket, time::sleep};
+use tokio::time::sleep;
 
-use crate::Streams;
+use crate::{
+    Streams,
+    claim::{Claim, is_busy},
+};
 
 /// Interval in which busy ports are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,11 +28,6 @@ pub(crate) struct OwnRegistration {
     service: Option<proto::Service>,
     /// False with `--proxy-id`.
     may_write: bool,
-}
-
-/// Mark that a sidecar runs at a port, until it has drained. The system removes it when its process ends.
-pub(super) struct Claim {
-    _socket: Option<UnixListener>,
 }
 
 impl OwnRegistration {
@@ -53,7 +50,7 @@ impl OwnRegistration {
     /// Waits until a predecessor has ended, and the sidecar's ports are free. Envoy would run without a busy one,
     /// and pass its check.
     pub(super) async fn await_ports(&self, streams: &mut Streams<'_>) -> Claim {
-        let Some(own) = self.listens_at().await else { return Claim { _socket: None } };
+        let Some(own) = self.listens_at().await else { return Claim::NONE };
         let upstreams =
             self.service.iter().filter_map(|it| it.proxy.as_ref()).flat_map(|proxy| &proxy.upstreams);
         let upstreams =
@@ -62,7 +59,8 @@ impl OwnRegistration {
         let mut told = None;
         loop {
             let busy = ports.iter().copied().find(|port| is_busy(*port));
-            let (obstacle, is_predecessor) = match (claim(own), busy) {
+            // A predecessor closes its port long before it ends.
+            let (obstacle, is_predecessor) = match (Claim::take(&format!("sidecar {own}")), busy) {
                 (Some(claim), None) => {
                     self.end_maintenance(streams).await;
                     return claim;
@@ -155,29 +153,6 @@ fn warn_of<T>(result: Result<T, spine_client::Error>, consequence: &str, streams
 fn socket_address(host: &str, port: u32, default: Ipv4Addr) -> Option<SocketAddr> {
     let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
     Some((host.parse::<IpAddr>().unwrap_or(default.into()), port).into())
-}
-
-/// Binds a port as Envoy does, but takes no connection. Other errors are left to Envoy.
-fn is_busy(address: SocketAddr) -> bool {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-    let bound = socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address)));
-    bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
-}
-
-/// Claims a port for this sidecar. `None` while its predecessor has it: that one closes the port long before it ends.
-fn claim(port: SocketAddr) -> Option<Claim> {
-    #[cfg(target_os = "linux")]
-    {
-        use std::os::{linux::net::SocketAddrExt, unix::net::SocketAddr};
-        // Like a port, an abstract socket belongs to a network namespace.
-        let name = SocketAddr::from_abstract_name(format!("spine sidecar {port}"));
-        match name.and_then(|name| UnixListener::bind_addr(&name)) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => None,
-            bound => Some(Claim { _socket: bound.ok() }),
-        }
-    }
-    #[cfg(not(target_os = "linux"))]
-    Some(Claim { _socket: None })
 }
 
 /// True if a port shows a certificate. Then it may be a sidecar that serves, and must not lose its calls.

@@ -102,6 +102,7 @@ impl Topic {
             Self::Leases => all(Resource::Session),
             Self::UserEvents => all(Resource::Event),
             Self::Secrets => all(Resource::Secret),
+            Self::Secret(name) => Some(Need::named(Access::Read, Resource::Secret, name)),
             Self::Governance | Self::Audit => unnamed(Resource::Governance),
             Self::ConfigEntry(key) if key.kind.is_public() => None,
             Self::ConfigKind(kind) if kind.is_public() => None,

@@ -13,7 +13,8 @@ mod lease;
 
 use std::collections::BTreeSet;
 
-use super::{Access, Need, RequestAuthor, Resource};
+use self::lease::AuthorRights;
+use super::{Access, Authorization, Need, Principal, RequestAuthor, Resource};
 use crate::{
     command::{
         CatalogOp, CatalogTxn, Command, Delete, GovernanceChange, Locking, NodeDetails, PreparedQueryUpdate,
@@ -75,6 +76,7 @@ fn etcd_need(update: &EtcdUpdate) -> Option<Need> {
 pub struct Needs<'a> {
     state: &'a State,
     author: Option<&'a RequestAuthor>,
+    rights: AuthorRights<'a>,
     /// False for the needs of feature levels before 8, which miss some of the rows that a command affects.
     follows_effects: bool,
     found: Vec<Need>,
@@ -83,14 +85,21 @@ pub struct Needs<'a> {
 }
 
 impl<'a> Needs<'a> {
-    /// Begins with the needs that the leader asks of an author.
-    pub fn of(author: &'a RequestAuthor, state: &'a State) -> Self {
-        Self::new(state, Some(author))
+    /// Begins with the needs that the leader asks of an author. `principal` is the holder of its credential, if that is
+    /// valid.
+    pub fn of(author: &'a RequestAuthor, principal: Option<&'a Principal>, state: &'a State) -> Self {
+        let known = principal.filter(|principal| !principal.is_anonymous());
+        let rights = known.map_or(AuthorRights::Unknown, |principal| AuthorRights::Rules(&principal.rules));
+        Self { rights, ..Self::new(state, Some(author)) }
     }
 
     /// Begins with the needs that the feature level in force checks when a request is applied.
-    pub(crate) fn at_apply(author: &'a RequestAuthor, state: &'a State) -> Self {
-        Self { follows_effects: state.had(replay::NEEDS_FOLLOW_EFFECTS), ..Self::of(author, state) }
+    pub(crate) fn at_apply(authorization: &'a Authorization, state: &'a State) -> Self {
+        Self {
+            rights: AuthorRights::Authorized(&authorization.ranges),
+            follows_effects: state.had(replay::NEEDS_FOLLOW_EFFECTS),
+            ..Self::new(state, Some(&authorization.author))
+        }
     }
 
     /// Begins with the needs of feature levels before 8. They name no key that the command doesn't write or
@@ -100,7 +109,8 @@ impl<'a> Needs<'a> {
     }
 
     fn new(state: &'a State, author: Option<&'a RequestAuthor>) -> Self {
-        Self { state, author, follows_effects: true, found: Vec::new(), tied: BTreeSet::new() }
+        let rights = AuthorRights::Unknown;
+        Self { state, author, rights, follows_effects: true, found: Vec::new(), tied: BTreeSet::new() }
     }
 
     /// Adds the needs of the earlier request with this id, whose outcome the author would get.

@@ -2,7 +2,7 @@
 
 use super::{Answer, FindProtected, HoldsChecks, ProtectedRows, Query, VisitChecks};
 use crate::{
-    access::{Need, Reader, Resource, Secrecy},
+    access::{Access, Need, Reader, Resource, Secrecy},
     event::{Change, Delta, Event, Interest, Topic},
     id::Index,
     state::State,
@@ -81,8 +81,8 @@ impl EventsFrom {
     }
 }
 
-/// Test that a watch of these topics can report keys. Under public discovery, it fails for an interval of which the
-/// reader may read nothing: a program would take the silence for settings that don't change.
+/// Test that a watch of these topics can report values. It fails for a secret that the reader may not read, and under
+/// public discovery for an interval of such keys: a program would take the silence for settings that don't change.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchedKeys<'a>(pub &'a [Topic]);
 
@@ -96,6 +96,7 @@ impl Query for WatchedKeys<'_> {
     fn restrict(&self, (): (), reader: &Reader<'_>) -> Result<(), Need> {
         self.0.iter().try_for_each(|topic| match topic {
             Topic::Keys(range) => reader.require_some_keys(range),
+            Topic::Secret(name) => reader.require(Need::named(Access::Read, Resource::Secret, name)),
             _ => Ok(()),
         })
     }

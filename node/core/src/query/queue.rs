@@ -12,18 +12,26 @@
 //! A *data key* is one that no lease ends or has locked, such as `job/last-run`. It counts as a place,
 //! because etcd's clients count it, and would hold the lock for ever. [`HolderOfQueue`] and
 //! [`NoDataKeyAhead`] name it.
+//!
+//! `consul lock job` locks the key `job/.lock`. That is a place only while it is locked or in its lock delay, and it
+//! can be locked only while the queue is empty. So the two kinds of locks exclude each other.
 
 use std::sync::Arc;
 
 use super::{Answer, Query};
 use crate::{
     access::{Access, NamePattern, Need, Reader, Resource},
+    command::Locking,
     event::Topic,
-    id::{Key, Revision},
-    kv::{KeyRange, KvRow, Record},
-    outcome::Rejection,
+    feature::Feature,
+    id::{Key, LeaseId, Revision},
+    kv::{KeyRange, KvRow, Record, TxnBudget},
+    outcome::{Rejection, Unmet},
     state::State,
 };
+
+/// End of the key that `consul lock` locks.
+const CONSUL_LOCK: &[u8] = b"/.lock";
 
 /// Queue of keys.
 #[derive(Clone, Debug)]
@@ -47,6 +55,12 @@ pub struct QueuePlace {
 }
 
 impl QueuePlace {
+    /// Number for the holder of a lock, which is greater than that of every earlier place. Clients of release 0.7.0
+    /// used either of the two, so the larger one doesn't fall at an upgrade.
+    pub fn fencing_number(&self) -> u64 {
+        self.row.create_index.0.max(self.row.create_revision.0)
+    }
+
     /// Sort key by age. An older place has a lower one.
     fn age(&self) -> (Revision, &Key) {
         (self.row.create_revision, &self.key)
@@ -85,22 +99,27 @@ impl KeyQueue {
 
     /// Rows of all places.
     fn rows<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a Record> {
+        let includes_deeper = self.includes_deeper;
+        self.steps(state).flatten().filter(move |row| includes_deeper || !is_free_consul_lock(row, state))
+    }
+
+    /// Rows below the prefix, with `None` for each folder that is passed over.
+    fn steps<'a>(&self, state: &'a State) -> impl Iterator<Item = Option<&'a Record>> + use<'a> {
         let name = self.prefix.len();
         let includes_deeper = self.includes_deeper;
         let KeyRange { start, end } = KeyRange::prefix(self.prefix.clone());
         let rows_from = move |start| state.kv().records(&KeyRange { start, end: end.clone() });
         let mut rest = rows_from(start);
         std::iter::from_fn(move || {
-            loop {
-                let row = rest.next()?;
-                let key = row.key();
-                let slash = key[name..].iter().position(|&byte| byte == b'/');
-                let Some(slash) = slash.filter(|_| !includes_deeper) else {
-                    return Some(row);
-                };
-                let after = [&key[..name + slash], &[b'/' + 1]].concat();
-                rest = rows_from(after.into());
-            }
+            let row = rest.next()?;
+            let key = row.key();
+            let slash = key[name..].iter().position(|&byte| byte == b'/');
+            let Some(slash) = slash.filter(|_| !includes_deeper) else {
+                return Some(Some(row));
+            };
+            let after = [&key[..name + slash], &[b'/' + 1]].concat();
+            rest = rows_from(after.into());
+            Some(None)
         })
     }
 
@@ -130,6 +149,50 @@ impl KeyQueue {
     fn too_many(&self) -> Rejection {
         Rejection::too_many("places in the queue of one lock", self.places_max)
     }
+}
+
+/// True for a key that `consul lock` has left behind, and that anybody may lock.
+fn is_free_consul_lock(record: &Record, state: &State) -> bool {
+    record.key().ends_with(CONSUL_LOCK)
+        && record.head().lock.is_none()
+        && !state.awaits_end_of_lock_delay(&Key::copy_from_slice(record.key()))
+}
+
+impl State {
+    /// Reason for which the queue of its name keeps a key of `consul lock` from being locked.
+    pub(crate) fn queue_before(
+        &self,
+        Locking { key, lease, .. }: &Locking,
+        budget: &mut TxnBudget,
+    ) -> Result<Option<Unmet>, Rejection> {
+        let name = key.strip_suffix(CONSUL_LOCK).filter(|_| self.has(Feature::ConsulLocksWaitForQueues));
+        let is_held = || self.kv().head(key).is_some_and(|row| row.lock == Some(*lease));
+        let Some(name) = name.filter(|_| !is_held()) else { return Ok(None) };
+        let queue = KeyQueue { prefix: key.slice(..=name.len()), places_max: 0, includes_deeper: false };
+        for step in queue.steps(self) {
+            budget.rows(1)?;
+            let Some((row, own_name)) =
+                step.map(|record| (record.head(), &record.key()[queue.prefix.len()..]))
+            else {
+                continue;
+            };
+            if row.is_delayed_place() {
+                return Ok(Some(Unmet::LockDelay));
+            }
+            // Programs for Consul also hold other keys beside their lock, such as `NAME/leader`.
+            if let Some(holder) = row.lease.or(row.lock).filter(|it| it != lease && is_name_of(own_name, *it))
+            {
+                return Ok(Some(Unmet::Locked(holder)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// True for the id of a lease as one of the APIs writes it.
+fn is_name_of(name: &[u8], lease: LeaseId) -> bool {
+    let digits: Vec<u8> = name.iter().copied().filter(|byte| *byte != b'-').collect();
+    name == lease.to_string().as_bytes() || digits == format!("{:032x}", lease.0).as_bytes()
 }
 
 /// First place of a queue.

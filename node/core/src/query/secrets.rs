@@ -41,7 +41,7 @@ impl Query for OneSecret {
     }
 
     fn head(&self, state: &State) -> Answer<()> {
-        Answer::new(state, vec![Topic::Secrets], ())
+        Answer::new(state, vec![Topic::Secret(self.0.clone())], ())
     }
 
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

@@ -94,7 +94,7 @@ impl State {
     pub(super) fn apply_renewals(&mut self, renewals: &[RenewalRequest]) -> Outcome {
         let mut renewed = Vec::with_capacity(renewals.len());
         for RenewalRequest { authorization, renewal } in renewals {
-            let needs = || Needs::at_apply(&authorization.author, self).renewal(renewal);
+            let needs = || Needs::at_apply(authorization, self).renewal(renewal);
             let checked = self.governance.check_authorization(authorization, needs);
             renewed.push(match checked {
                 Ok(()) if is_extension(&authorization.author) => self.apply_extension(renewal),

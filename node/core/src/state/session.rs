@@ -86,7 +86,7 @@ impl State {
         let is_clients =
             self.had(replay::SESSIONS_HAVE_OWNERS) && self.is_authors_session(id.session, author)?;
         let Some(applied) = self.sessions.recall(id)? else {
-            let needs = || Needs::at_apply(author, self).command(&request.command);
+            let needs = || Needs::at_apply(&request.authorization, self).command(&request.command);
             return Ok(Recalled::New((is_clients && self.is_governed()).then(needs)));
         };
         let needs = self.sessions.needs(id);

@@ -86,6 +86,9 @@ impl State {
                 if self.has_lock_delay(w, locking) {
                     return Ok(Err(Unmet::LockDelay));
                 }
+                if let Some(unmet) = self.queue_before(locking, budget)? {
+                    return Ok(Err(unmet));
+                }
                 Ok(self.kv.lock(w, open_revision, locking))
             }
             TxnOp::Unlock(locking) => Ok(self.kv.unlock(w, open_revision, locking)),

@@ -191,14 +191,19 @@ impl Play {
         if let Some(id) = request.id {
             state.check_clients_session(id.session).ok()?;
         }
-        let needs = |author: &_| Needs::of(author, state).numbered(request.id).command(&request.command);
+        let needs = |author: &_| {
+            Needs::of(author, Some(&self.principals[token]), state)
+                .numbered(request.id)
+                .command(&request.command)
+        };
         request.authorization = self.authorization(token, needs)?;
         Some(request)
     }
 
     fn authorize_renewal(&self, token: usize, renewal: Renewal) -> Option<Request> {
-        let authorization =
-            self.authorization(token, |author| Needs::of(author, &self.state).renewal(&renewal))?;
+        let authorization = self.authorization(token, |author| {
+            Needs::of(author, Some(&self.principals[token]), &self.state).renewal(&renewal)
+        })?;
         Some(Request::internal(Command::Renew(vec![RenewalRequest { authorization, renewal }])))
     }
 

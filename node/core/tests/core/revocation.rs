@@ -59,10 +59,15 @@ enum Action {
 impl Action {
     /// The creator of a lease needs less for it than others.
     fn needs(&self, state: &State, holder: Holder) -> Vec<Need> {
-        let author = principal(state, holder).map(|principal| principal.author(Dialect::Native, None));
+        let principal = principal(state, holder);
+        let author = principal.as_ref().map(|principal| principal.author(Dialect::Native, None));
         match (self, &author) {
-            (Self::Command(command), Ok(author)) => Needs::of(author, state).command(command),
-            (Self::Renewal(renewal), Ok(author)) => Needs::of(author, state).renewal(renewal),
+            (Self::Command(command), Ok(author)) => {
+                Needs::of(author, principal.as_ref().ok(), state).command(command)
+            }
+            (Self::Renewal(renewal), Ok(author)) => {
+                Needs::of(author, principal.as_ref().ok(), state).renewal(renewal)
+            }
             (Self::Command(command), Err(_)) => needs(command, state),
             (Self::Renewal(renewal), Err(_)) => renewal_needs(renewal, state),
         }

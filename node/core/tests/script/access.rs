@@ -251,12 +251,12 @@ impl AccessScript {
         &self,
         governance: &Governance,
         who: &str,
-        needs: impl FnOnce(&RequestAuthor) -> Vec<Need>,
+        needs: impl FnOnce(&RequestAuthor, Option<&Principal>) -> Vec<Need>,
     ) -> Result<Result<Authorization, String>, Box<dyn Error>> {
         let (principal, authorizer) = (self.principal(governance, who)?, governance.authorizer(Ttl(0)));
         let author = principal.as_ref().map(|principal| principal.author(Dialect::Native, None));
         let author = author.unwrap_or_default();
-        let needs = &needs(&author);
+        let needs = &needs(&author, principal.as_ref().ok());
         let decision = authorizer.decide(principal.as_ref().map_err(|reason| *reason), needs, NOW);
         let (true, Ok(principal)) = (decision.allowed, principal) else {
             return Ok(Err(show_decision(&decision)));
@@ -279,17 +279,17 @@ impl AccessScript {
         let mut request = request(pos(args)?, args)?;
         if let Command::Renew(renewals) = &mut request.command {
             for one in renewals {
-                match self
-                    .authorization(governance, who, |author| Needs::of(author, state).renewal(&one.renewal))?
-                {
+                match self.authorization(governance, who, |author, principal| {
+                    Needs::of(author, principal, state).renewal(&one.renewal)
+                })? {
                     Ok(authorization) => one.authorization = authorization,
                     Err(refusal) => return Ok(Err(refusal)),
                 }
             }
             return Ok(Ok(request));
         }
-        let authorized = self.authorization(governance, who, |author| {
-            Needs::of(author, state).numbered(request.id).command(&request.command)
+        let authorized = self.authorization(governance, who, |author, principal| {
+            Needs::of(author, principal, state).numbered(request.id).command(&request.command)
         })?;
         Ok(authorized.map(|authorization| Request { authorization, ..request }))
     }

@@ -186,6 +186,7 @@ fn topic(topic: &Topic) -> String {
         Topic::Rights(accessor) => format!("rights[{accessor}]"),
         Topic::Audit => "audit".into(),
         Topic::Secrets => "secrets".into(),
+        Topic::Secret(name) => format!("secret {name}"),
         Topic::PreparedQueries => "prepared-queries".into(),
         Topic::ConfigEntries => "config-entries".into(),
         Topic::ConfigEntry(key) => format!("config-entry[{}/{}]", key.kind.as_str(), key.name),

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderName, HeaderValue, StatusCode, header};
 use spine_core::{
     Command, Delete, GetKey, Guard, Index, Key, KeyNames, KeyRange, KeysAndFolders, KvRow, LeaseId, Locking,
-    Outcome, Put, Rejection, Repeat, Txn, TxnOp, kv::KeyListing,
+    OpDone, Outcome, Put, Rejection, Repeat, Txn, TxnOp, kv::KeyListing,
 };
 
 use super::{
@@ -88,6 +88,9 @@ fn list(
     })
 }
 
+/// Response header with the revision that created a locked key. Spine's clients need it for their fencing number.
+const CREATE_REVISION: HeaderName = HeaderName::from_static("x-spine-create-revision");
+
 /// Stores a value.
 pub(crate) async fn put(call: Call) -> HandlerResult {
     let key = Key::from(call.name_or(Failure::MissingKey)?);
@@ -145,8 +148,14 @@ fn locking(call: &Call, key: Key, lease: LeaseId) -> Result<Locking, Failure> {
 
 async fn locked(call: &Call, op: TxnOp) -> HandlerResult {
     let txn = Txn { then: vec![op], ..Txn::default() };
-    let outcome = call.propose(Command::Txn(txn)).await?;
-    Ok(call.json(&matches!(outcome, Outcome::Txn { .. })))
+    let Outcome::Txn { done, .. } = call.propose(Command::Txn(txn)).await? else {
+        return Ok(call.json(&false));
+    };
+    let reply = call.json(&true);
+    Ok(match done.first() {
+        Some(OpDone::Put { row, .. }) => reply.with(CREATE_REVISION, row.create_revision.0.into()),
+        _ => reply,
+    })
 }
 
 /// Value in the request: the body itself, or on the mount `/hex` a JSON object with the value in hexadecimal.

@@ -4,7 +4,7 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
-use spine_core::ListSecrets;
+use spine_core::{ListSecrets, OneSecret};
 use spine_registry::{
     registry::Consistency,
     secrets::{self, NewValue, Written},
@@ -53,21 +53,23 @@ struct WrittenWire {
     version: u64,
 }
 
-/// Reads the newest version of a secret, or the one in `?version`.
+/// Reads the newest version of a secret, or the one in `?version`. A blocking query waits for the next one.
 pub(crate) async fn get(call: Call) -> HandlerResult {
     let name = name(&call)?;
     let version = call.params.number("version")?;
-    let cx = call.context(Consistency::Linearizable);
-    let Some(plain) = secrets::read(call.registry(), &cx, &name, version).await? else {
-        return Ok(missing(&name));
+    let query = OneSecret(name.as_str().into());
+    let requested = call.requested_view(&|view| view.head(&query)).await?;
+    let reply = match secrets::read_in(call.registry(), &requested.view, &name, version)? {
+        Some(plain) => call.json(&SecretWire {
+            name: &name,
+            version: plain.version.number,
+            value: BASE64_STANDARD.encode(plain.value),
+            written: plain.version.written.0,
+        }),
+        None => missing(&name),
     };
-    let reply = call.json(&SecretWire {
-        name: &name,
-        version: plain.version.number,
-        value: BASE64_STANDARD.encode(plain.value),
-        written: plain.version.written.0,
-    });
-    Ok(reply.with(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
+    let headers = requested.headers(requested.view.head(&query)?.index, &call.registry().status());
+    Ok(reply.with_all(headers).with(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }
 
 /// Stores the body as the next version of a secret, or with `?rotate` a random value. With `?cas`, only if

@@ -7,10 +7,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use spine_core::{
-    AllLeases, CheckId, Command, LeaseEnd, LeaseId, LeaseOpen, LeaseTerms, LeaseView, NodeName, OneLease,
-    Outcome, Rejection, Renewal, Renewed, SpelledLeaseOpen, Ttl, TtlTexts, WithTtlTexts, limits,
+    AllLeases, CheckId, Command, Dialect, LeaseEnd, LeaseId, LeaseOpen, LeaseTerms, LeaseView, NodeName,
+    OneLease, Outcome, Rejection, Renewal, Renewed, SpelledLeaseOpen, Ttl, TtlTexts, WithTtlTexts, limits,
 };
-use spine_registry::{draw::LEASE_ID_ATTEMPTS, registry::Consistency};
+use spine_registry::{
+    draw::LEASE_ID_ATTEMPTS,
+    read::Read,
+    registry::{Consistency, Context},
+};
 
 use super::{
     body,
@@ -206,25 +210,31 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     let gone = || Failure::NoSession(name.clone());
     let id = parse(&name).ok_or_else(gone)?;
     let cx = call.context(Consistency::Linearizable);
-    match call.registry().renew(&cx, renewal(&call, id).await).await? {
+    match call.registry().renew(&cx, renewal(&call, id)).await? {
         Renewed::Until(_) => {}
         Renewed::NotARenewal => return Err(gone()),
         Renewed::StaleAuthorization(stale) => return Err(Rejection::StaleAuthorization(stale).into()),
     }
     // This server has applied the renewal, so its state contains the session.
-    let (found, texts) = call.query_local(&WithTtlTexts(OneLease(id))).await?;
+    let (found, texts) = stored(&call, id)?;
     let session = found.and_then(|view| SessionWire::of(&view, &texts)).ok_or_else(gone)?;
     Ok(call.json(&[session]))
 }
 
 /// Renewal that lets a session last twice its TTL.
-async fn renewal(call: &Call, id: LeaseId) -> Renewal {
+fn renewal(call: &Call, id: LeaseId) -> Renewal {
     // The renewal itself reports what is wrong. No session that this server doesn't know yet is short,
     // because it has applied the entry that raised the level.
-    match call.query_local(&WithTtlTexts(OneLease(id))).await {
+    match stored(call, id) {
         Ok((Some(lease), texts)) if lifetime::is_short_session(&lease, &texts) => Renewal::DoubledLease(id),
         _ => Renewal::Lease(id),
     }
+}
+
+/// Reads a session for its renewal. Whoever may renew it needs no right to read it.
+fn stored(call: &Call, id: LeaseId) -> Result<(Option<LeaseView>, TtlTexts), Failure> {
+    let view = call.registry().newest_view(&Context::new(Dialect::Internal));
+    Ok(view.ask(&WithTtlTexts(OneLease(id)))?.value)
 }
 
 /// Reads a session, as a list with at most one element.

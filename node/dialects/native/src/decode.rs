@@ -100,6 +100,10 @@ pub(super) fn topic(wire: v1::Topic) -> Decoded<Topic> {
             // A link's name has no further rules here, and no greater length than any other name.
             Topic::Copy(NodeName::parse(&link)?.as_str().into(), Some(ServiceName::parse(&service)?.folded()))
         }
+        Some(WireTopic::Secret(name)) if (1..=spine_core::limits::NAME_BYTES_MAX).contains(&name.len()) => {
+            Topic::Secret(name.into())
+        }
+        Some(WireTopic::Secret(_)) => return invalid("the name of a secret is empty or too long"),
         Some(WireTopic::Links(v1::AllLinks {})) => Topic::Links,
         None => return invalid("a topic must have a kind"),
     })

@@ -38,6 +38,7 @@ pub(super) fn place(place: &QueuePlace) -> v1::Place {
         lease: place.row.lease.map_or_default(lease_id),
         fence: place.row.create_revision.0,
         value: place.row.value.clone(),
+        fencing_number: place.fencing_number(),
     }
 }
 

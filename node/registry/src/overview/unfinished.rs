@@ -2,7 +2,8 @@
 
 use serde::Deserialize;
 use spine_core::{
-    ConfigEntriesOfKind, ConfigEntry, ConfigKind, GovernanceStatus, GovernanceTables, Status, WallTime,
+    ChangeStage, ConfigEntriesOfKind, ConfigEntry, ConfigKind, GovernanceStatus, GovernanceTables,
+    RefusedValues, Status, WallTime,
     access::{Access, Need, Resource},
 };
 use spine_model::config_entry::{Editable, Splitter};
@@ -13,11 +14,11 @@ use crate::{View, login, shell};
 /// Findings of one subject beyond which the others are left out.
 const NAMED_MAX: usize = 10;
 
-/// Findings on a dry run, rollouts and binding rules, as far as the sender may read them.
+/// Findings on a dry run, rollouts, refused values and binding rules, as far as the sender may read them.
 pub fn unfinished(view: &View) -> Vec<Finding> {
     let splits = view.ask(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter)).map_or_default(|it| it.value);
     let rollouts = splits.iter().filter_map(|row| stopped_rollout(&row.content, view.wall())).take(NAMED_MAX);
-    dry_run(view).into_iter().chain(rollouts).chain(binding_rules(view)).collect()
+    dry_run(view).into_iter().chain(rollouts).chain(refused_values(view)).chain(binding_rules(view)).collect()
 }
 
 fn dry_run(view: &View) -> Option<Finding> {
@@ -53,6 +54,24 @@ fn stopped_rollout(entry: &ConfigEntry, now: WallTime) -> Option<Finding> {
         Finding::new("rollout", status, text)
             .with_remedy(format!("go on with {again} and its options, or end it with spine split")),
     )
+}
+
+fn refused_values(view: &View) -> Vec<Finding> {
+    let services = view.ask(&RefusedValues).map_or_default(|it| it.value);
+    let findings = services.iter().take(NAMED_MAX).filter_map(|rows| {
+        let (change, row) = rows.first()?;
+        let (service, index, count) = (&row.service.name, change.index.0, rows.len());
+        let by = match change.stage {
+            ChangeStage::Blocked => "an instance that is gone".to_owned(),
+            _ => format!("{} on {}", row.service.id, row.node),
+        };
+        let text = format!(
+            "{service}: the values of index {index} were refused by {by}; instances on former ones: {count}"
+        );
+        let remedy = "its log has the cause; correct the value, or try it again with spine kv put --rewrite";
+        Some(Finding::new("values", Status::Warning, text).with_remedy(remedy))
+    });
+    findings.collect()
 }
 
 fn binding_rules(view: &View) -> Vec<Finding> {

@@ -136,6 +136,12 @@ class Spine:
         """Returns the value of a secret: the newest version, or an older one by its number."""
         return await self._transport.run(secrets.read(name, version))
 
+    async def watch_secret(self, name: str) -> AsyncIterator[bytes | None]:
+        """Yields the value of a secret at once, and again after each change; `None` while it doesn't exist."""
+        watch = secrets.watch(name)
+        while True:
+            yield await self._transport.run(watch.change())
+
     async def put_secret(self, name: str, value: bytes | str, *, expected: int | None = None) -> int:
         """Stores the next version of a secret, and returns its number. Older versions stay readable."""
         return await self._transport.run(secrets.write(name, value, expected))

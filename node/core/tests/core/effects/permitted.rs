@@ -136,13 +136,14 @@ impl Effect<'_> {
     /// True if the author has the right to a lease: see `access/needs/lease.rs`.
     fn may_use_lease(&self, id: LeaseId) -> bool {
         let terms = [self.before, self.new].into_iter().find_map(|state| state.leases().terms(id));
-        if let Some(node) = terms.and_then(|terms| terms.node.as_ref()) {
-            return self.may(Access::Write, Resource::Session, node.as_str());
-        }
+        let node = terms.and_then(|terms| terms.node.as_ref());
         let kv = self.before.kv();
         let keys: Vec<_> = kv.of_lease(id).chain(kv.locked_by(id)).collect();
         self.own_leases.contains(&id)
-            || self.author.rules.evaluate(&Need::all(Access::Write, Resource::Key)).allowed
+            || match node {
+                Some(node) => self.may(Access::Write, Resource::Session, node.as_str()),
+                None => self.author.rules.evaluate(&Need::all(Access::Write, Resource::Key)).allowed,
+            }
             || (!keys.is_empty() && keys.into_iter().all(|key| self.may_write_key(key)))
     }
 

@@ -1,0 +1,184 @@
+//! Keys and secrets of the program: reads them, and follows their changes.
+
+use std::{collections::BTreeMap, convert::Infallible, fmt, time::Duration};
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use spine_client::{Client, Error, Topic};
+use spine_core::Index;
+use tokio::{sync::watch, time::sleep};
+
+use super::{Log, RETRY_AFTER, Run};
+use crate::exit::Failure;
+
+/// Time for which several values must stay the same. Those that are written together are then applied together.
+const STEADY_FOR: Duration = Duration::from_millis(200);
+
+/// Key or secret.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Key(String),
+    Secret(String),
+}
+
+/// Variable or file, with the source of its value.
+#[derive(Clone, Debug)]
+pub(super) struct Binding {
+    pub(super) name: String,
+    pub(super) source: Source,
+}
+
+impl Binding {
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let form = "write NAME=key:KEY or NAME=secret:NAME";
+        let (name, source) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or(form)?;
+        let source = match source.split_once(':').filter(|(_, name)| !name.is_empty()) {
+            Some(("key", key)) => Source::Key(key.to_owned()),
+            Some(("secret", secret)) => Source::Secret(secret.to_owned()),
+            _ => return Err(form),
+        };
+        Ok(Self { name: name.to_owned(), source })
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Key(key) => write!(f, "key {key:?}"),
+            Self::Secret(name) => write!(f, "secret {name:?}"),
+        }
+    }
+}
+
+/// Values of all sources. They have no `Debug` output.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Values(BTreeMap<Source, Value>);
+
+#[derive(Clone, PartialEq, Eq)]
+struct Value {
+    bytes: Bytes,
+    /// Index at which it was written.
+    index: Index,
+}
+
+impl Values {
+    /// Index at which the newest one was written. It names the whole set.
+    pub(super) fn index(&self) -> Index {
+        self.0.values().map(|value| value.index).max().unwrap_or_default()
+    }
+
+    pub(super) fn of(&self, binding: &Binding) -> &[u8] {
+        &self.0[&binding.source].bytes
+    }
+
+    /// True if one of these variables or files has other content with the other values.
+    pub(super) fn differ(&self, other: &Self, bindings: &[Binding]) -> bool {
+        bindings.iter().any(|binding| self.of(binding) != other.of(binding))
+    }
+
+    /// Removes each line of a secret from the output of a command.
+    pub(super) fn redact(&self, output: &[u8]) -> String {
+        let secrets = self.0.iter().filter(|(source, _)| matches!(source, Source::Secret(_)));
+        secrets.fold(String::from_utf8_lossy(output).into_owned(), |output, (_, secret)| {
+            let secret = String::from_utf8_lossy(&secret.bytes);
+            let lines = secret.lines().map(str::trim).filter(|line| !line.is_empty());
+            lines.fold(output, |output, line| output.replace(line, crate::HIDDEN))
+        })
+    }
+}
+
+/// Reads the values for the start. It waits for a server.
+///
+/// # Errors
+/// A source is missing, or may not be read.
+pub(super) async fn first(run: &Run, client: &Client, log: &Log<'_>) -> Result<Values, Failure> {
+    let mut has_told = false;
+    let values = loop {
+        match read(run, client).await {
+            Ok(values) => break values,
+            Err(error) if !error.is_transient() => return Err(error.into()),
+            Err(_) if has_told => {}
+            Err(error) => {
+                log.note(format_args!("waiting for a server, to read the program's values: {error}"))
+            }
+        }
+        has_told = true;
+        sleep(RETRY_AFTER).await;
+    };
+    let missing = sources(run).find(|source| !values.0.contains_key(source));
+    let Some(missing) = missing else { return Ok(values) };
+    let command = if matches!(missing, Source::Key(_)) { "kv" } else { "secret" };
+    Err(Failure::NotFound(format!("there is no {missing}; store it with spine {command} put")))
+}
+
+/// Keeps `newest` up to date. A deleted source keeps its last value, and so does one that can't be read.
+pub(super) async fn follow(
+    run: &Run,
+    client: &Client,
+    newest: &watch::Sender<Values>,
+    log: &Log<'_>,
+) -> Infallible {
+    if !run.has_values() {
+        std::future::pending::<()>().await;
+    }
+    let topics = sources(run).map(|source| match source {
+        Source::Key(key) => Topic::key(key.clone()),
+        Source::Secret(name) => Topic::Secret(name.clone()),
+    });
+    let request = client.watch.topics(topics).all_keys();
+    let mut has_warned = false;
+    loop {
+        let following = async {
+            let mut changes = request.clone().start().await?;
+            loop {
+                let found = read(run, client).await?;
+                if std::mem::take(&mut has_warned) {
+                    log.note("following the values again");
+                }
+                for source in sources(run).filter(|source| !found.0.contains_key(source)) {
+                    log.warn(format_args!("the {source} was deleted; keeping its last value"));
+                }
+                newest.send_modify(|newest| newest.0.extend(found.0));
+                while changes.next().await?.events.is_empty() {}
+            }
+        };
+        let Err(error): Result<Infallible, Error> = following.await;
+        if !matches!(error, Error::Compacted { .. }) && !std::mem::replace(&mut has_warned, true) {
+            log.warn(format_args!("can't follow the values, so the program keeps its present ones: {error}"));
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+fn sources(run: &Run) -> impl Iterator<Item = &Source> {
+    run.variables.iter().chain(&run.files).map(|binding| &binding.source)
+}
+
+/// Reads the sources that exist, as they all were at one moment.
+async fn read(run: &Run, client: &Client) -> Result<Values, Error> {
+    let mut values = read_each(run, client).await?;
+    while values.0.len() > 1 {
+        sleep(STEADY_FOR).await;
+        let before = std::mem::replace(&mut values, read_each(run, client).await?);
+        if before == values {
+            break;
+        }
+    }
+    Ok(values)
+}
+
+async fn read_each(run: &Run, client: &Client) -> Result<Values, Error> {
+    let reads: Vec<_> = sources(run).map(|source| read_one(source, client)).collect();
+    Ok(Values(try_join_all(reads).await?.into_iter().flatten().collect()))
+}
+
+async fn read_one(source: &Source, client: &Client) -> Result<Option<(Source, Value)>, Error> {
+    let found = match source {
+        Source::Key(key) => client.kv.get(key.clone()).await?.map(|row| (row.value, row.modify_index)),
+        Source::Secret(name) => {
+            let found = client.secrets.get_with(name, None).await?;
+            found.version.map(|version| (found.value, version.index))
+        }
+    };
+    Ok(found.map(|(bytes, index)| (source.clone(), Value { bytes, index: Index(index) })))
+}
