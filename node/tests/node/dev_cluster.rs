@@ -230,3 +230,24 @@ fn the_ui_has_the_rights_of_a_context_and_keeps_its_credential() {
     laptop.fails("ui --context nosuch --url http://staging.invalid:8500", 2, "nosuch");
     laptop.fails("ui --url 10.0.0.1", 2, "is no URL such as");
 }
+
+#[test]
+fn a_lock_and_a_watch_leave_the_hung_server_that_they_were_given() {
+    let (user, host) = (User::new(), own_host());
+    let cluster = Running::start(&user, &dev(host, ""));
+    let [.., given] = cluster.servers();
+    let watch = Running::start(&user, &format!("watch color --from 1 --addr {host}:8522"));
+    fs::write(user.file("job.sh"), "echo begun; until test -e done; do sleep 0.1; done").unwrap();
+    let mut lock = Running::start(&user, &format!("lock job --addr {host}:8522 -- sh job.sh"));
+    lock.line("begun", 1);
+    user.succeeds(&format!("kv put color blue --addr {host}:8502"));
+    watch.line("\"color\"", 1);
+
+    kill_process(given, Signal::STOP).unwrap();
+    user.succeeds(&format!("kv put color red --addr {host}:8502"));
+    // The watch waits longer for its server than the lock would last without a renewal.
+    watch.line("\"color\"", 2);
+    fs::write(user.file("done"), "").unwrap();
+    assert!(lock.0.await_end(PATIENCE).unwrap().unwrap().success(), "{}", lock.0.output());
+    kill_process(given, Signal::CONT).unwrap();
+}

@@ -17,6 +17,7 @@ mod operate;
 mod plain_text;
 mod process;
 mod relay;
+mod run;
 mod sealing;
 mod support;
 mod terminal;

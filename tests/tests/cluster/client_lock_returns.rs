@@ -114,7 +114,7 @@ async fn settled(registry: &DelayingRegistry) {
 /// Fencing number of the lock's holder.
 async fn fence(client: &Client) -> Option<u64> {
     let told = client.lock("job").holder().await.unwrap();
-    told.holder.map(|place| place.fence)
+    told.holder.map(|place| place.fencing_number)
 }
 
 /// Takes the lock again while the release of the last place is delayed, and checks that the client keeps it.

@@ -118,7 +118,7 @@ async fn a_lock_passes_on_in_order_with_greater_fences() {
     }
     assert!(client.lock("job").try_acquire().await.unwrap().is_none());
     let told = client.lock("job").holder().await.unwrap();
-    assert_eq!(told.holder.unwrap().fence, first.fence());
+    assert_eq!(told.holder.unwrap().fencing_number, first.fence());
     first.release().await.unwrap();
     for (turn, next) in waiting.into_iter().enumerate() {
         let guard = soon("its turn", next).await.unwrap();
@@ -193,7 +193,7 @@ async fn a_leader_is_elected_observed_and_followed() {
     first.proclaim("n1, still").await.unwrap();
     assert_eq!(leads(&mut observer).await, "n1, still");
     let told = election().leader().await.unwrap().leader.unwrap();
-    assert_eq!((told.fence, told.value), (first.fence(), "n1, still".into()));
+    assert_eq!((told.fencing_number, told.value), (first.fence(), "n1, still".into()));
     let fence = first.fence();
     served.revoke(first.lease().id()).await;
     assert_eq!(first.proclaim("n1, nevertheless").await, Err(Error::LeaseLost));

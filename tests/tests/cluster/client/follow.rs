@@ -288,3 +288,19 @@ fn a_handle_outlives_its_runtime_and_its_task_ends_with_the_last_one() {
     drop(length);
     spine_tests::wait::until_true("the task ends", SOON, || held.strong_count() == 0);
 }
+
+#[tokio::test]
+async fn a_followed_secret_yields_its_own_versions_and_its_deletion() {
+    let server = SpineProcess::dev();
+    let client = client(server.grpc_addr());
+    let mut updates = client.secrets.follow("app/db");
+    let mut next = async || timeout(SOON, updates.next()).await.unwrap().unwrap().map(|it| (it.version, it.value));
+    assert_eq!(next().await, None);
+    for (version, value) in [(1, "first"), (2, "second")] {
+        client.secrets.put("app/other", "unwatched").await.unwrap();
+        client.secrets.put("app/db", value).await.unwrap();
+        assert_eq!(next().await, Some((version, value.into())));
+    }
+    client.secrets.delete("app/db").await.unwrap();
+    assert_eq!(next().await, None);
+}

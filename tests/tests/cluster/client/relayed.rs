@@ -32,6 +32,6 @@ impl Site {
 
     /// Fencing number of the holder of the lock `job`.
     pub(super) async fn fence(&self) -> Option<u64> {
-        self.direct.lock("job").holder().await.unwrap().holder.map(|place| place.fence)
+        self.direct.lock("job").holder().await.unwrap().holder.map(|place| place.fencing_number)
     }
 }
