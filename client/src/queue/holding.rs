@@ -27,7 +27,7 @@ const READ_AGAIN_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Holding {
     _key_watch: OwnedTask,
     pub(crate) place: QueuePlace,
-    /// Identity of the place in requests.
+    /// Create revision of the place, by which requests name it.
     pub(crate) fence: u64,
     pub(crate) fencing_number: u64,
     /// Loss that the holder may have seen. It stays, even if the lease is renewed within its margin.

@@ -198,7 +198,7 @@ impl Connection {
 
     /// Creates a client for a command that keeps running. It also uses the members that it learns. An agent does that
     /// itself, and isn't passed over: the host may have no other way to the servers.
-    pub(crate) async fn roaming_client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
+    pub(crate) async fn client_with_failover(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
         let client = self.client(streams).await?;
         // Any answer shows an agent, also an error. Without one, the command's own call says what is wrong.
         let status = client.within(SEARCH_TIMEOUT.min(self.timeout)).members.server_status().await;

@@ -86,7 +86,7 @@ pub struct Lock {
 impl Lock {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let mut signals = Signals::of(&FORWARDED_SIGNALS)?;
-        let client = self.connection.roaming_client(streams).await?;
+        let client = self.connection.client_with_failover(streams).await?;
         // A separate lease. Revoking it releases the lock, or the position in the queue, at once.
         let lease = client.lease.grant(self.lease_ttl()).await?;
         let mut watchdog = match Watchdog::start(self.grace, []) {

@@ -170,7 +170,7 @@ impl Run {
             let (newest, values) = watch::channel(prepared?);
             let mut supervisor =
                 Supervisor::new(&self, &listing, &mut files, &mut program, signals, values, log);
-            let mut sidecar = pin!(listing.keep().fuse());
+            let mut sidecar = pin!(listing.run_with_sidecar().fuse());
             let end = tokio::select! {
                 end = supervisor.run() => end,
                 failure = &mut sidecar => End::Failed(failure),

@@ -75,7 +75,7 @@ impl Watch {
     }
 
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let client = self.connection.roaming_client(streams).await?;
+        let client = self.connection.client_with_failover(streams).await?;
         let mut request = client.watch.topics(self.topics());
         if let Some(index) = self.from {
             request = request.after(index);

@@ -22,7 +22,7 @@ use crate::support::user::{PATIENCE, SPINE, Server, User};
 const PROGRAM: &str = r#"
 load() {
     echo "$1 $(cat conf)" >> history
-    grep -q crash conf && exit 3
+    grep -q crash conf || test -e ../down && exit 3
     echo "$(cat conf) $DB" > new && mv new loaded
 }
 trap 'load reload' HUP
@@ -49,13 +49,18 @@ impl Site {
         let (health, home) = (listener.local_addr().unwrap(), user.home.path().to_owned());
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let mut head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-                let name = head.next().and_then(|line| Some(line.split(['/', ' ']).nth(2)?.to_owned())).unwrap_or_default();
+                let mut head =
+                    BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+                let name = head
+                    .next()
+                    .and_then(|line| Some(line.split(['/', ' ']).nth(2)?.to_owned()))
+                    .unwrap_or_default();
                 head.for_each(drop);
                 let ended = fs::read_to_string(home.join("ended")).unwrap_or("sick".into());
                 let loaded = fs::read_to_string(home.join(name).join("loaded")).unwrap_or("sick".into());
                 let status = if loaded.contains("sick") || loaded.contains(&ended) { 500 } else { 200 };
-                let _ = write!(stream, "HTTP/1.1 {status} \r\ncontent-length: {}\r\n\r\n{loaded}", loaded.len());
+                let _ =
+                    write!(stream, "HTTP/1.1 {status} \r\ncontent-length: {}\r\n\r\n{loaded}", loaded.len());
             }
         });
         let site = Self { user, server, health };
@@ -87,7 +92,8 @@ impl Site {
     #[track_caller]
     fn shows(&self, wanted: &[&str]) {
         let shown = wait::until_ok(PATIENCE, || {
-            let rows: Vec<Value> = serde_json::from_str(&self.user.run("service list web -o json").out).unwrap_or_default();
+            let rows: Vec<Value> =
+                serde_json::from_str(&self.user.run("service list web -o json").out).unwrap_or_default();
             let words = |row: &Value| {
                 let stage = row["meta"]["spine-change"].as_str().and_then(|change| change.split(' ').next());
                 format!("{} {}", row["status"].as_str().unwrap(), stage.unwrap_or_default()).trim().to_owned()
@@ -160,13 +166,27 @@ fn instances_that_fail_on_their_old_password_take_the_refused_new_one() {
     site.put_secret("web/db", "n3w");
     site.shows(&["passing blocked", "passing refused"]);
 
+    // A bad key doesn't keep the password from them.
+    site.user.succeeds("kv put web/conf invalid");
     fs::write(site.user.file("ended"), "hunter2").unwrap();
     for loaded in ["a/loaded", "b/loaded"] {
         site.has(loaded, "first n3w");
     }
-    site.shows(&["passing", "passing"]);
+    site.shows(&["passing refused", "passing refused"]);
     let shown = site.read("a/log") + &site.read("b/log") + &site.user.run("service list web -o json").out;
     assert!(!shown.contains("hunter2") && !shown.contains("n3w"), "{shown}");
+}
+
+#[test]
+fn an_instance_outlasts_a_time_in_which_neither_its_new_nor_its_former_values_start() {
+    let site = Site::start();
+    let _only = site.run("a", VALUES);
+    site.shows(&["passing"]);
+    fs::write(site.user.file("down"), "").unwrap();
+    site.user.succeeds("kv put web/conf crash");
+    site.shows(&["critical refused"]);
+    fs::remove_file(site.user.file("down")).unwrap();
+    site.shows(&["passing refused"]);
 }
 
 #[test]
@@ -188,12 +208,15 @@ fn a_file_with_a_secret_is_private_and_nothing_outlasts_the_command() {
 }
 
 #[test]
-fn the_output_of_a_validation_has_no_secret() {
+fn a_failed_validation_at_the_start_shows_no_secret_and_replaces_no_file() {
     let site = Site::start();
+    fs::create_dir(site.user.file("a")).unwrap();
+    fs::write(site.user.file("a/conf"), "earlier").unwrap();
     site.put_secret("web/file", "invalid-s3cr3t");
     let mut command = site.run("a", VALUES);
     assert_eq!(command.await_end(PATIENCE).unwrap().unwrap().code(), Some(1));
     site.has("a/log", "error: --validate has ended with exit status: 1: <hidden>");
+    assert_eq!(site.read("a/conf"), "earlier");
     assert!(!site.user.file("a/pid").exists() && !site.user.file("a/password").exists());
 }
 
@@ -201,7 +224,9 @@ fn the_output_of_a_validation_has_no_secret() {
 fn a_missing_value_or_right_is_an_error_before_the_program_starts() {
     let site = Site::start();
     site.user.succeeds("kv put other/conf x");
+    let too_many = (0..65).fold("web".to_owned(), |line, number| format!("{line} --env A{number}=key:web/{number}"));
     for (options, code, text) in [
+        (too_many.as_str(), 4, "topics"),
         ("web --env A=key:web/none", 3, "there is no key \"web/none\""),
         ("web --env A=secret:web/none", 3, "there is no secret \"web/none\""),
         ("web --env A=key:other/conf", 4, "read key \"other/conf\""),
@@ -210,7 +235,11 @@ fn a_missing_value_or_right_is_an_error_before_the_program_starts() {
         ("web --file none/conf=key:web/conf", 2, "--file none/conf: its folder"),
         ("web --env A=web/conf", 2, "write NAME=key:KEY"),
     ] {
-        site.user.fails(&format!("run {options} --token-file web.token --timeout 30s -- touch started"), code, text);
+        site.user.fails(
+            &format!("run {options} --token-file web.token --timeout 30s -- touch started"),
+            code,
+            text,
+        );
     }
     assert!(!site.user.file("started").exists());
     site.user.fails("run web --timeout 30s -- ./absent", 127, "./absent");
@@ -224,7 +253,9 @@ fn an_outage_neither_stops_a_program_nor_keeps_one_without_values_from_starting(
     site.shows(&["passing"]);
     site.server.process.signal(Signal::STOP).unwrap();
     let mut second = Process::new("b", site.user.file("b.log"));
-    second.start(site.user.command(SPINE).args(["run", "web", "--", "sh", "-c", "echo begun; exec sleep 600"])).unwrap();
+    second
+        .start(site.user.command(SPINE).args(["run", "web", "--", "sh", "-c", "echo begun; exec sleep 600"]))
+        .unwrap();
     site.has("b.log", "registering it once that is possible");
     site.has("b.log", "begun");
     site.has("a/log", "can't report to the cluster");

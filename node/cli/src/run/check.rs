@@ -66,7 +66,7 @@ impl<'a> Checker<'a> {
             spine_core::Status::Warning => Status::Warning,
             spine_core::Status::Critical => Status::Critical,
         };
-        // The loopback address comes first: a program that opens its port between the two isn't taken for one.
+        // In this order, a program that opens its port between the two attempts isn't blamed.
         if status == Status::Critical && self.accepts("localhost").await && self.refuses(host).await {
             let advice = "make it listen on 0.0.0.0, or use --sidecar";
             return (

@@ -40,11 +40,6 @@ impl Files {
         self.0.iter().map(|file| (file.claim.clone(), &*file.path))
     }
 
-    /// Paths of the files.
-    pub(super) fn paths(&self) -> Vec<PathBuf> {
-        self.0.iter().map(|file| file.path.clone()).collect()
-    }
-
     /// Paths that must not outlast the command.
     pub(super) fn private(&self) -> Vec<PathBuf> {
         let secrets = self.0.iter().filter(|file| file.is_secret()).map(|file| &file.path);
@@ -54,6 +49,12 @@ impl Files {
     /// Writes the values beside the files, and returns these paths.
     pub(super) fn stage(&mut self, values: &Values) -> Result<Vec<PathBuf>, String> {
         self.0.iter_mut().map(|file| file.stage(values).map_err(|error| file.problem(&error))).collect()
+    }
+
+    /// Copies the staged files whose targets don't exist yet. A file that is validated may include another one.
+    pub(super) fn place_missing(&self) -> Result<(), String> {
+        let mut missing = self.0.iter().filter(|file| !file.path.exists() && !file.path.is_symlink());
+        missing.try_for_each(|file| fs::copy(&file.staged, &file.path).map(drop).map_err(|error| file.problem(&error)))
     }
 
     /// Replaces each file by what was staged.

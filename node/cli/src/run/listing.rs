@@ -74,7 +74,7 @@ impl<'a, 'b> Listing<'a, 'b> {
     }
 
     /// Registers the instance as critical before the program starts, so that a missing right is found in time.
-    /// Without a server, that is left to [`keep`](Self::keep).
+    /// Without a server, that is left to [`run_with_sidecar`](Self::run_with_sidecar).
     pub(super) async fn register_first(&self, values: &Values) -> Result<(), Failure> {
         self.set_values(values, None);
         let why = match timeout(ANSWER_WITHIN, self.register()).await {
@@ -118,7 +118,7 @@ impl<'a, 'b> Listing<'a, 'b> {
     }
 
     /// Registers the instance if that is still needed, and runs its sidecar. It returns only when the sidecar has ended.
-    pub(super) async fn keep(&self) -> Failure {
+    pub(super) async fn run_with_sidecar(&self) -> Failure {
         let mut has_warned = false;
         let guard = loop {
             if let Some((guard, _)) = self.registered.get() {

@@ -60,6 +60,11 @@ impl<'a> Program<'a> {
         Ok(())
     }
 
+    /// True if it was ended, and not started again.
+    pub(super) fn is_absent(&self) -> bool {
+        self.running.is_none()
+    }
+
     pub(super) fn is_running(&mut self) -> bool {
         self.running.as_mut().is_some_and(|(child, _)| matches!(child.try_wait(), Ok(None)))
     }
@@ -127,9 +132,8 @@ pub(super) async fn validate(run: &Run, values: &Values, files: Vec<PathBuf>) ->
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let child = shell.spawn().map_err(|error| format!("can't run --validate by sh: {error}"))?;
-    let mut processes = Processes::of_child(&child);
+    let _processes = KilledOnDrop(Processes::of_child(&child));
     let Ok(output) = timeout(VALIDATE_WITHIN, child.wait_with_output()).await else {
-        processes.signal(Signal::KILL);
         return Err(format!("--validate hasn't ended within {VALIDATE_WITHIN:?}"));
     };
     let output = output.map_err(|error| format!("--validate: {error}"))?;
@@ -143,6 +147,15 @@ pub(super) async fn validate(run: &Run, values: &Values, files: Vec<PathBuf>) ->
         output.status,
         if text.is_empty() { "" } else { ": " }
     ))
+}
+
+/// Processes of a validation. None outlasts it, also if a signal interrupts it.
+struct KilledOnDrop(Processes);
+
+impl Drop for KilledOnDrop {
+    fn drop(&mut self) {
+        self.0.signal(Signal::KILL);
+    }
 }
 
 /// Command with the variables. It leads a process group, so that Ctrl-C reaches it only after the drain.

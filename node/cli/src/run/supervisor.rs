@@ -7,7 +7,8 @@
 //! ```
 //!
 //! An instance that fails on its former values takes no turn, and its failure on the new ones blocks nobody. It goes back
-//! only to values on which it has once passed.
+//! only if the program has ever passed. If the former values don't start any more, they are tried again and again: the
+//! program didn't end by itself, and a successor would start with the bad ones.
 
 use std::{convert::Infallible, pin::pin, process::ExitStatus, time::Duration};
 
@@ -67,7 +68,10 @@ pub(super) struct Supervisor<'a, 'b, 'c> {
     signals: Signals,
     newest: watch::Receiver<Values>,
     log: &'a Log<'b>,
+    /// Values that the program runs on, unless it is trying others.
     applied: Values,
+    /// Values that it was last given.
+    loaded: Values,
     change: Option<ValueChange>,
     /// Values that were last tried, and when that ended.
     tried: Option<(Index, Instant)>,
@@ -78,7 +82,7 @@ pub(super) struct Supervisor<'a, 'b, 'c> {
 struct Health {
     /// Start of the program.
     started: Instant,
-    /// Time from a start to the first pass. `None` if the program has never passed on the applied values.
+    /// Time from a start to the first pass. `None` if the program has never passed.
     startup: Option<Duration>,
     failing_since: Option<Instant>,
     /// True if callers may have the instance in their lists.
@@ -115,6 +119,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
             signals,
             newest,
             log,
+            loaded: applied.clone(),
             applied,
             change: None,
             tried: None,
@@ -133,12 +138,17 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         let (checker, mut newest) = (Checker::new(&self.run.check, self.run.port), self.newest.clone());
         let mut next_check = Instant::now();
         loop {
-            if Instant::now() >= next_check {
+            if self.program.is_absent() {
+                self.during(sleep(FAILING_FOR)).await?;
+            } else if Instant::now() >= next_check {
                 self.check(&checker).await?;
                 next_check = Instant::now() + self.check_interval();
             }
             let values = newest.borrow_and_update().clone();
             let pause = self.advance(values, &checker).await?;
+            if self.program.is_absent() {
+                self.go_back(false, &checker).await?;
+            }
             let until = pause.map_or(next_check, |pause| next_check.min(Instant::now() + pause));
             let _ = self.during(timeout_at(until, newest.changed())).await?;
         }
@@ -148,10 +158,10 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         let failed = |problem: String| End::Failed(Failure::Other(problem));
         self.program.set_instance(self.listing.instance());
         self.program.set_private_files(self.files.private());
-        // Nothing runs yet, so the files are validated in their places, where they can include each other.
-        self.files.stage(&self.applied).and_then(|_| self.files.commit()).map_err(failed)?;
-        let values = self.applied.clone();
-        self.during(validate(self.run, &values, self.files.paths())).await?.map_err(failed)?;
+        let (values, staged) = (self.applied.clone(), self.files.stage(&self.applied).map_err(failed)?);
+        self.files.place_missing().map_err(failed)?;
+        self.during(validate(self.run, &values, staged)).await?.map_err(failed)?;
+        self.files.commit().map_err(failed)?;
         // Many programs call their upstreams as they start.
         if let Some(upstream) = self.run.upstreams.first().filter(|_| self.listing.instance().is_some()) {
             let address = format!("127.0.0.1:{}", upstream.bind_port);
@@ -197,7 +207,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         let health = &mut self.health;
         let is_served = status != Status::Critical;
         // The body of a response may have a secret, or differ each time.
-        let output = self.newest.borrow().redact(self.applied.redact(output.as_bytes()).as_bytes());
+        let output = self.loaded.redact(output.as_bytes());
         let output = output.lines().next().unwrap_or_default();
         let output = output.split_once(BEFORE_BODY).map_or(output, |(summary, _)| summary);
         self.listing.set_status(status, output);
@@ -230,15 +240,12 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
     /// Takes the next step towards the newest values. Returns the time after which there may be another one.
     async fn advance(&mut self, newest: Values, checker: &Checker<'_>) -> Result<Option<Duration>, End> {
         let index = newest.index();
-        if !newest.differ(&self.applied, &self.run.variables)
-            && !newest.differ(&self.applied, &self.run.files)
-        {
+        if newest.has_content_of(&self.applied) {
             self.applied = newest;
-            self.show(None, index);
+            self.show(None);
             return Ok(None);
         }
-        let is_refused =
-            self.change.is_some_and(|change| change.index == index && change.stage.shows_refusal());
+        let is_refused = self.refusal().is_some_and(|refusal| refusal.index == index);
         let may_try = match self.health.failing_since {
             Some(since) => {
                 let is_recent =
@@ -249,11 +256,11 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         };
         if !may_try {
             // It must not hold up the instances behind it.
-            self.show(self.change.filter(|_| is_refused).map(|change| change.stage), index);
+            self.show(self.refusal());
             return Ok(None);
         }
         if self.health.failing_since.is_none() {
-            self.show(Some(ChangeStage::Waiting), index);
+            self.show(Some(ValueChange { stage: ChangeStage::Waiting, index }));
         }
         // A failing instance reads the list too: during an outage, that may be why it fails.
         let listing = self.listing;
@@ -269,82 +276,120 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
                     "not trying the values of index {}, which another instance has refused",
                     index.0
                 ));
-                self.show(Some(ChangeStage::Blocked), index);
+                self.show(Some(ValueChange { stage: ChangeStage::Blocked, index }));
             }
         }
         Ok(Some(Duration::ZERO))
     }
 
-    fn show(&mut self, stage: Option<ChangeStage>, index: Index) {
-        self.change = stage.map(|stage| ValueChange { stage, index });
-        self.listing.set_values(&self.applied, self.change);
+    fn show(&mut self, change: Option<ValueChange>) {
+        self.change = change;
+        self.listing.set_values(&self.applied, change);
+    }
+
+    fn refusal(&self) -> Option<ValueChange> {
+        self.change.filter(|change| change.stage.shows_refusal())
     }
 
     /// Applies new values, and goes back if the program fails on them.
-    async fn try_values(&mut self, new: Values, checker: &Checker<'_>) -> Result<(), End> {
-        let (index, was_healthy) = (new.index(), self.health.failing_since.is_none());
-        let refusal =
-            self.change.filter(|it| it.index == index && it.stage.shows_refusal()).map(|it| it.stage);
-        self.log.note(format_args!("applying the values of index {}", index.0));
-        self.show(Some(ChangeStage::Applying), index);
-        let validated = match self.files.stage(&new) {
-            Ok(files) => self.during(validate(self.run, &new, files)).await?,
-            Err(problem) => Err(problem),
-        };
-        if let Err(problem) = validated {
-            self.files.discard();
-            self.log.warn(format_args!("refusing the values of index {}: {problem}", index.0));
-            self.show(Some(ChangeStage::Refused), index);
-            self.tried = Some((index, Instant::now()));
-            return Ok(());
-        }
-        let reload = self.run.reload.filter(|_| !new.differ(&self.applied, &self.run.variables));
-        let can_go_back = self.health.startup.is_some();
-        let problem = match self.switch_to(&new, reload, checker).await {
-            Ok(true) => {
-                self.log.note(format_args!("applied the values of index {}", index.0));
-                self.applied = new;
-                self.show(None, index);
-                return Ok(());
+    async fn try_values(&mut self, newest: Values, checker: &Checker<'_>) -> Result<(), End> {
+        let (index, was_healthy) = (newest.index(), self.health.failing_since.is_none());
+        let (at, mut shown) = (|stage| Some(ValueChange { stage, index }), self.refusal());
+        // A bad key must not keep a new password from an instance that needs it.
+        let with_secrets = self.applied.with_secrets_of(&newest);
+        let is_needed = !was_healthy && !with_secrets.has_content_of(&self.applied) && !with_secrets.has_content_of(&newest);
+        self.show(at(ChangeStage::Applying));
+        if self.apply(newest, &format!("the values of index {}", index.0), checker).await? {
+            shown = None;
+        } else if is_needed && self.apply(with_secrets, "the new secrets with the former keys", checker).await? {
+            shown = at(ChangeStage::Refused);
+        } else {
+            if was_healthy {
+                shown = at(ChangeStage::Refused);
+                self.show(at(ChangeStage::Reverting));
             }
-            Ok(false) => format!("the check doesn't pass: {}", self.health.output),
-            Err(End::Exited(status)) if can_go_back => format!("the program has ended with {status}"),
-            Err(End::Failed(failure)) if can_go_back => failure.line().unwrap_or_default(),
-            Err(end) => return Err(end),
-        };
-        let former = self.applied.clone();
-        self.log.warn(format_args!(
-            "going back from the values of index {} to those of {}: {problem}",
-            index.0,
-            former.index().0
-        ));
-        if was_healthy {
-            self.show(Some(ChangeStage::Reverting), index);
+            if !self.loaded.has_content_of(&self.applied) || self.program.is_absent() {
+                self.go_back(was_healthy, checker).await?;
+            }
         }
-        self.files.stage(&former).map_err(|problem| End::Failed(Failure::Other(problem)))?;
-        // A program that the new values have wedged may not reload.
-        if !self.switch_to(&former, reload, checker).await? && reload.is_some() && was_healthy {
-            self.files.stage(&former).map_err(|problem| End::Failed(Failure::Other(problem)))?;
-            self.switch_to(&former, None, checker).await?;
-        }
-        self.show(if was_healthy { Some(ChangeStage::Refused) } else { refusal }, index);
+        self.show(shown);
         self.tried = Some((index, Instant::now()));
         Ok(())
     }
 
-    /// Gives the program the staged values, by this signal or by a restart. Returns false if its check doesn't pass then.
-    async fn switch_to(
-        &mut self,
-        values: &Values,
-        reload: Option<Signal>,
-        checker: &Checker<'_>,
-    ) -> Result<bool, End> {
-        // A program that has never passed may not handle the signal yet.
-        let reload = reload.filter(|_| self.program.is_running() && self.health.startup.is_some());
+    /// Validates values, which the log calls `name`, and gives them to the program. Returns true if it passes on them.
+    async fn apply(&mut self, values: Values, name: &str, checker: &Checker<'_>) -> Result<bool, End> {
+        self.log.note(format_args!("applying {name}"));
+        let mut verdict = match self.files.stage(&values) {
+            Ok(files) => self.during(validate(self.run, &values, files)).await?,
+            Err(problem) => Err(problem),
+        };
+        if verdict.is_ok() {
+            verdict = self.load(&values, true, checker).await?;
+        }
+        self.files.discard();
+        match &verdict {
+            Ok(()) => {
+                self.log.note(format_args!("applied {name}"));
+                self.applied = values;
+            }
+            Err(problem) => self.log.warn(format_args!("refusing {name}: {problem}")),
+        }
+        Ok(verdict.is_ok())
+    }
+
+    /// Returns the program to the applied values. It may be absent afterwards.
+    async fn go_back(&mut self, was_healthy: bool, checker: &Checker<'_>) -> Result<(), End> {
+        let former = self.applied.clone();
+        self.log.note(format_args!("going back to the values of index {}", former.index().0));
+        // A program that the new values have wedged may not reload.
+        for may_reload in [true, false] {
+            let is_restart = self.reload_signal(&former).filter(|_| may_reload).is_none();
+            let verdict = match self.files.stage(&former) {
+                Ok(_) => self.load(&former, may_reload, checker).await?,
+                Err(problem) => Err(problem),
+            };
+            let Err(problem) = verdict else { break };
+            self.log.warn(format_args!("the former values fail too: {problem}"));
+            if is_restart || !was_healthy {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the program the staged values. The inner error says how it has failed on them.
+    async fn load(&mut self, values: &Values, may_reload: bool, checker: &Checker<'_>) -> Result<Result<(), String>, End> {
+        let can_go_back = self.health.startup.is_some();
+        let problem = match self.switch_to(values, may_reload, checker).await {
+            Ok(true) => return Ok(Ok(())),
+            Ok(false) => return Ok(Err(format!("the check doesn't pass: {}", self.health.output))),
+            Err(End::Exited(status)) if can_go_back => format!("the program has ended with {status}"),
+            Err(End::Failed(failure)) if can_go_back => failure.line().unwrap_or_default(),
+            Err(end) => return Err(end),
+        };
+        if !self.program.is_running() {
+            self.drain(&problem).await?;
+            self.health.failing_since.get_or_insert_with(Instant::now);
+            self.end_program(Signal::TERM).await?;
+        }
+        Ok(Err(problem))
+    }
+
+    /// Signal by which the program can take these values. One that has never passed may not handle it yet.
+    fn reload_signal(&mut self, values: &Values) -> Option<Signal> {
+        let has_same_variables = !values.differ(&self.loaded, &self.run.variables);
+        self.run.reload.filter(|_| has_same_variables && self.program.is_running() && self.health.startup.is_some())
+    }
+
+    /// Reloads or restarts the program with the staged values. Returns false if its check doesn't pass then.
+    async fn switch_to(&mut self, values: &Values, may_reload: bool, checker: &Checker<'_>) -> Result<bool, End> {
+        let reload = self.reload_signal(values).filter(|_| may_reload);
         if reload.is_none() {
             self.drain("the program is restarting").await?;
             self.end_program(Signal::TERM).await?;
         }
+        self.loaded = values.clone();
         self.files.commit().map_err(|problem| End::Failed(Failure::Other(problem)))?;
         match reload {
             Some(signal) => self.program.signal(signal),
@@ -414,10 +459,6 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
                 Err(End::Failed(failure)) => return Err(failure),
             }
         };
-        if self.change.is_some_and(|change| change.stage == ChangeStage::Reverting) {
-            // The refusal ends with this instance, unless the next one has seen it.
-            sleep(FAILING_FOR).await;
-        }
         match (end, status) {
             (End::Failed(failure), _) => Err(failure),
             (End::Signal(_), Some(status)) => exit_of(status),

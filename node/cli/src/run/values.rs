@@ -1,10 +1,10 @@
 //! Keys and secrets of the program: reads them, and follows their changes.
 
-use std::{collections::BTreeMap, convert::Infallible, fmt, time::Duration};
+use std::{cmp::Reverse, collections::{BTreeMap, BTreeSet}, convert::Infallible, fmt, time::Duration};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use spine_client::{Client, Error, Topic};
+use spine_client::{Client, Error, Topic, WatchRequest};
 use spine_core::Index;
 use tokio::{sync::watch, time::sleep};
 
@@ -13,6 +13,8 @@ use crate::exit::Failure;
 
 /// Time for which several values must stay the same. Those that are written together are then applied together.
 const STEADY_FOR: Duration = Duration::from_millis(200);
+/// Length from which a word of a secret is hidden by itself.
+const HIDDEN_WORD_BYTES_MIN: usize = 4;
 
 /// Key or secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,25 +78,46 @@ impl Values {
         bindings.iter().any(|binding| self.of(binding) != other.of(binding))
     }
 
-    /// Removes each line of a secret from the output of a command.
+    /// True if only the indexes differ.
+    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+        self.0.values().map(|value| &value.bytes).eq(other.0.values().map(|value| &value.bytes))
+    }
+
+    /// These keys, with the secrets of the others.
+    pub(super) fn with_secrets_of(&self, other: &Self) -> Self {
+        let secrets = other.0.iter().filter(|(source, _)| matches!(source, Source::Secret(_)));
+        Self(self.0.iter().chain(secrets).map(|(source, value)| (source.clone(), value.clone())).collect())
+    }
+
+    /// Hides the secrets in the output of a command. A parser may quote a line or a word of one.
     pub(super) fn redact(&self, output: &[u8]) -> String {
         let secrets = self.0.iter().filter(|(source, _)| matches!(source, Source::Secret(_)));
-        secrets.fold(String::from_utf8_lossy(output).into_owned(), |output, (_, secret)| {
-            let secret = String::from_utf8_lossy(&secret.bytes);
-            let lines = secret.lines().map(str::trim).filter(|line| !line.is_empty());
-            lines.fold(output, |output, line| output.replace(line, crate::HIDDEN))
-        })
+        let secrets: Vec<_> = secrets.map(|(_, secret)| String::from_utf8_lossy(&secret.bytes)).collect();
+        let lines = secrets.iter().flat_map(|secret| secret.lines()).map(str::trim).filter(|line| !line.is_empty());
+        let words = lines.clone().flat_map(|line| line.split(|letter: char| !letter.is_alphanumeric()));
+        let mut parts: Vec<_> = lines.chain(words.filter(|word| word.len() >= HIDDEN_WORD_BYTES_MIN)).collect();
+        parts.sort_by_key(|part| Reverse(part.len()));
+        // No output has this character, so a later part can't match within a replacement.
+        let output = String::from_utf8_lossy(output).replace('\0', "");
+        parts.iter().fold(output, |output, part| output.replace(part, "\0")).replace('\0', crate::HIDDEN)
     }
 }
 
 /// Reads the values for the start. It waits for a server.
 ///
 /// # Errors
-/// A source is missing, or may not be read.
+/// A source is missing, may not be read, or can't be followed.
 pub(super) async fn first(run: &Run, client: &Client, log: &Log<'_>) -> Result<Values, Failure> {
     let mut has_told = false;
     let values = loop {
-        match read(run, client).await {
+        let reading = async {
+            let values = read(run, client).await?;
+            if run.has_values() {
+                watch_of(run, client).start().await?;
+            }
+            Ok::<_, Error>(values)
+        };
+        match reading.await {
             Ok(values) => break values,
             Err(error) if !error.is_transient() => return Err(error.into()),
             Err(_) if has_told => {}
@@ -121,15 +144,10 @@ pub(super) async fn follow(
     if !run.has_values() {
         std::future::pending::<()>().await;
     }
-    let topics = sources(run).map(|source| match source {
-        Source::Key(key) => Topic::key(key.clone()),
-        Source::Secret(name) => Topic::Secret(name.clone()),
-    });
-    let request = client.watch.topics(topics).all_keys();
     let mut has_warned = false;
     loop {
         let following = async {
-            let mut changes = request.clone().start().await?;
+            let mut changes = watch_of(run, client).start().await?;
             loop {
                 let found = read(run, client).await?;
                 if std::mem::take(&mut has_warned) {
@@ -151,7 +169,15 @@ pub(super) async fn follow(
 }
 
 fn sources(run: &Run) -> impl Iterator<Item = &Source> {
-    run.variables.iter().chain(&run.files).map(|binding| &binding.source)
+    run.variables.iter().chain(&run.files).map(|binding| &binding.source).collect::<BTreeSet<_>>().into_iter()
+}
+
+fn watch_of(run: &Run, client: &Client) -> WatchRequest {
+    let topics = sources(run).map(|source| match source {
+        Source::Key(key) => Topic::key(key.clone()),
+        Source::Secret(name) => Topic::Secret(name.clone()),
+    });
+    client.watch.topics(topics).all_keys()
 }
 
 /// Reads the sources that exist, as they all were at one moment.
@@ -181,4 +207,18 @@ async fn read_one(source: &Source, client: &Client) -> Result<Option<(Source, Va
         }
     };
     Ok(found.map(|(bytes, index)| (source.clone(), Value { bytes, index: Index(index) })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_line_and_each_word_of_a_secret_is_hidden() {
+        let value = |text: &'static str| Value { bytes: text.into(), index: Index(1) };
+        let sources = [Source::Key("conf".into()), Source::Secret("db".into())];
+        let values = Values(sources.into_iter().zip([value("unknown"), value("hunter2 on;\n  den\n")]).collect());
+        let shown = values.redact(b"unknown \"hunter2\" on line 1: hunter2 on; then den");
+        assert_eq!(shown, "unknown \"<hidden>\" on line 1: <hidden> then <hidden>");
+    }
 }

@@ -154,38 +154,36 @@ impl KeyQueue {
 /// True for a key that `consul lock` has left behind, and that anybody may lock.
 fn is_free_consul_lock(record: &Record, state: &State) -> bool {
     record.key().ends_with(CONSUL_LOCK)
+        && state.has(Feature::ConsulLocksWaitForQueues)
         && record.head().lock.is_none()
         && !state.awaits_end_of_lock_delay(&Key::copy_from_slice(record.key()))
 }
 
 impl State {
     /// Reason for which the queue of its name keeps a key of `consul lock` from being locked.
-    pub(crate) fn queue_before(
-        &self,
-        Locking { key, lease, .. }: &Locking,
-        budget: &mut TxnBudget,
-    ) -> Result<Option<Unmet>, Rejection> {
+    pub(crate) fn queue_refusal(&self, Locking { key, lease, .. }: &Locking, budget: &mut TxnBudget) -> Option<Unmet> {
         let name = key.strip_suffix(CONSUL_LOCK).filter(|_| self.has(Feature::ConsulLocksWaitForQueues));
         let is_held = || self.kv().head(key).is_some_and(|row| row.lock == Some(*lease));
-        let Some(name) = name.filter(|_| !is_held()) else { return Ok(None) };
+        let name = name.filter(|_| !is_held())?;
         let queue = KeyQueue { prefix: key.slice(..=name.len()), places_max: 0, includes_deeper: false };
         for step in queue.steps(self) {
-            budget.rows(1)?;
+            // So many keys are data, and no lock could have been taken beside them.
+            budget.rows(1).ok()?;
             let Some((row, own_name)) =
                 step.map(|record| (record.head(), &record.key()[queue.prefix.len()..]))
             else {
                 continue;
             };
             if row.is_delayed_place() {
-                return Ok(Some(Unmet::LockDelay));
+                return Some(Unmet::LockDelay);
             }
             // Programs for Consul also hold other keys beside their lock, such as `NAME/leader`.
             if let Some(holder) = row.lease.or(row.lock).filter(|it| it != lease && is_name_of(own_name, *it))
             {
-                return Ok(Some(Unmet::Locked(holder)));
+                return Some(Unmet::Locked(holder));
             }
         }
-        Ok(None)
+        None
     }
 }
 

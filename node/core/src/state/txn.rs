@@ -86,7 +86,7 @@ impl State {
                 if self.has_lock_delay(w, locking) {
                     return Ok(Err(Unmet::LockDelay));
                 }
-                if let Some(unmet) = self.queue_before(locking, budget)? {
+                if let Some(unmet) = self.queue_refusal(locking, budget) {
                     return Ok(Err(unmet));
                 }
                 Ok(self.kv.lock(w, open_revision, locking))

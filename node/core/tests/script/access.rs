@@ -236,7 +236,7 @@ impl AccessScript {
     fn authorize(&mut self, args: &mut ArgumentConsumer<'_>, state: &State) -> CommandOutput {
         let who = pos(args)?;
         let command = command(pos(args)?, args)?;
-        Ok(match self.authorization(&self.governance, who, |_| needs(&command, state))? {
+        Ok(match self.authorization(&self.governance, who, |_, _| needs(&command, state))? {
             Ok(authorization) => {
                 let ranges = show::lines(&authorization.ranges, show_range);
                 self.authorized = Some((authorization, command));

@@ -68,7 +68,7 @@ fn refused_values(view: &View) -> Vec<Finding> {
         let text = format!(
             "{service}: the values of index {index} were refused by {by}; instances on former ones: {count}"
         );
-        let remedy = "its log has the cause; correct the value, or try it again with spine kv put --rewrite";
+        let remedy = "its log has the cause; correct the value, or write it again for a retry: spine kv put --rewrite, spine secret put";
         Some(Finding::new("values", Status::Warning, text).with_remedy(remedy))
     });
     findings.collect()

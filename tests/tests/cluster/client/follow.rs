@@ -294,7 +294,8 @@ async fn a_followed_secret_yields_its_own_versions_and_its_deletion() {
     let server = SpineProcess::dev();
     let client = client(server.grpc_addr());
     let mut updates = client.secrets.follow("app/db");
-    let mut next = async || timeout(SOON, updates.next()).await.unwrap().unwrap().map(|it| (it.version, it.value));
+    let mut next =
+        async || timeout(SOON, updates.next()).await.unwrap().unwrap().map(|it| (it.version, it.value));
     assert_eq!(next().await, None);
     for (version, value) in [(1, "first"), (2, "second")] {
         client.secrets.put("app/other", "unwatched").await.unwrap();
