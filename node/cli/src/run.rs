@@ -59,9 +59,16 @@ use crate::{
     signals::Signals,
 };
 
-/// Signals that only the program acts on. They can also make it reload.
-const PASSED_SIGNALS: [(&str, Signal); 4] =
-    [("HUP", Signal::HUP), ("USR1", Signal::USR1), ("USR2", Signal::USR2), ("WINCH", Signal::WINCH)];
+/// Signals that this command handles, and that options can name.
+const SIGNALS: [(&str, Signal); 7] = [
+    ("TERM", Signal::TERM),
+    ("INT", Signal::INT),
+    ("QUIT", Signal::QUIT),
+    ("HUP", Signal::HUP),
+    ("USR1", Signal::USR1),
+    ("USR2", Signal::USR2),
+    ("WINCH", Signal::WINCH),
+];
 /// Interval at which a busy port or file is tried again.
 const CLAIM_EVERY: Duration = Duration::from_millis(100);
 /// Pause after a call has failed.
@@ -93,6 +100,9 @@ pub struct Run {
     /// Time in which callers learn that the instance has left, before the program gets a signal
     #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
     drain_time: Duration,
+    /// Signal by which the program stops gracefully, such as QUIT for nginx [default: the one received; TERM at a restart]
+    #[arg(long, value_name = "SIGNAL", value_parser = signal)]
+    stop_signal: Option<Signal>,
     /// Time between that signal and SIGKILL
     #[arg(long, default_value = "25s", value_parser = duration, value_name = "TIME")]
     grace: Duration,
@@ -109,8 +119,8 @@ pub struct Run {
     /// Shell command that must accept new values. {} is the path of the first new file, and $2 that of the second
     #[arg(long, value_name = "COMMAND", help_heading = "Values")]
     validate: Option<String>,
-    /// Signal for changed files: HUP, USR1, USR2 or WINCH [default: the program is restarted]
-    #[arg(long, value_name = "SIGNAL", value_parser = reload_signal, requires = "files", help_heading = "Values")]
+    /// Signal for changed files, such as HUP [default: the program is restarted]
+    #[arg(long, value_name = "SIGNAL", value_parser = signal, requires = "files", help_heading = "Values")]
     reload: Option<Signal>,
     /// Time for which the check must keep passing after a change
     #[arg(long, default_value = "3s", value_parser = duration, value_name = "TIME", help_heading = "Values")]
@@ -142,7 +152,7 @@ pub struct Run {
 impl Run {
     pub(super) async fn run(mut self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         self.check_options()?;
-        let handled = [&ENDING_SIGNALS[..], &PASSED_SIGNALS.map(|(_, signal)| signal)].concat();
+        let handled = SIGNALS.map(|(_, signal)| signal);
         if std::process::id() == 1 {
             return init::run(&handled).await;
         }
@@ -198,12 +208,11 @@ impl Run {
 
     /// Refuses options that can't work, before anything is written.
     fn check_options(&self) -> Result<(), Failure> {
-        let repeated = |bindings: &[Binding]| {
-            let mut seen = BTreeSet::new();
-            bindings.iter().find(|it| !seen.insert(&it.name)).map(|it| it.name.clone())
-        };
-        let problem = if let Some(name) = repeated(&self.variables).or_else(|| repeated(&self.files)) {
-            format!("{name} has two sources; give it one")
+        let mut names = BTreeSet::new();
+        let problem = if let Some(variable) = self.variables.iter().find(|it| !names.insert(&it.name)) {
+            format!("--env {} has two sources; give it one", variable.name)
+        } else if self.upstreams.iter().any(|upstream| upstream.bind_port == u32::from(self.port)) {
+            "an upstream needs another port than the program".to_owned()
         } else if self.validate.is_some() && !self.has_values() {
             "--validate has nothing to validate without --file or --env".to_owned()
         } else if self.validate.as_ref().is_some_and(|it| it.contains("{}")) && self.files.is_empty() {
@@ -285,12 +294,8 @@ async fn next_ending(signals: &mut Signals) -> Signal {
     }
 }
 
-fn reload_signal(text: &str) -> Result<Signal, &'static str> {
+fn signal(text: &str) -> Result<Signal, &'static str> {
     let name = text.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    PASSED_SIGNALS
-        .iter()
-        .find(|(known, _)| *known == name)
-        .map(|(_, signal)| *signal)
-        .ok_or("write HUP, USR1, USR2 or WINCH")
+    let found = SIGNALS.iter().find(|(known, _)| *known == name.strip_prefix("SIG").unwrap_or(&name));
+    found.map(|(_, signal)| *signal).ok_or("write TERM, INT, QUIT, HUP, USR1, USR2 or WINCH")
 }

@@ -152,8 +152,11 @@ fn a_bad_value_stops_at_one_instance_and_a_good_one_reaches_all() {
     site.shows(&["passing", "passing"]);
     assert_eq!(site.loads_of("sick"), 2);
 
+    site.user.succeeds("kv put web/conf invalid");
+    site.shows(&["passing blocked", "passing refused"]);
     site.user.succeeds("kv delete web/conf");
     site.has("a/log", "the key \"web/conf\" was deleted");
+    site.shows(&["passing", "passing"]);
     assert_eq!(site.read("a/conf"), "second");
 }
 
@@ -192,8 +195,12 @@ fn an_instance_outlasts_a_time_in_which_neither_its_new_nor_its_former_values_st
 #[test]
 fn a_file_with_a_secret_is_private_and_nothing_outlasts_the_command() {
     let site = Site::start();
-    for (signal, code) in [(Signal::TERM, Some(42)), (Signal::KILL, None)] {
-        let mut command = site.run("a", VALUES);
+    for (signal, options, code) in [
+        (Signal::TERM, "", Some(42)),
+        (Signal::TERM, "--stop-signal usr1", Some(138)),
+        (Signal::KILL, "", None),
+    ] {
+        let mut command = site.run("a", &format!("{VALUES} {options}"));
         site.shows(&["passing"]);
         let password = site.user.file("a/password");
         assert_eq!(fs::metadata(&password).unwrap().permissions().mode() & 0o777, 0o600);
@@ -224,7 +231,8 @@ fn a_failed_validation_at_the_start_shows_no_secret_and_replaces_no_file() {
 fn a_missing_value_or_right_is_an_error_before_the_program_starts() {
     let site = Site::start();
     site.user.succeeds("kv put other/conf x");
-    let too_many = (0..65).fold("web".to_owned(), |line, number| format!("{line} --env A{number}=key:web/{number}"));
+    let too_many =
+        (0..65).fold("web".to_owned(), |line, number| format!("{line} --env A{number}=key:web/{number}"));
     for (options, code, text) in [
         (too_many.as_str(), 4, "topics"),
         ("web --env A=key:web/none", 3, "there is no key \"web/none\""),
@@ -233,6 +241,8 @@ fn a_missing_value_or_right_is_an_error_before_the_program_starts() {
         ("web --env A=secret:other/db", 4, "read secret \"other/db\""),
         ("other", 4, "write service \"other\""),
         ("web --file none/conf=key:web/conf", 2, "--file none/conf: its folder"),
+        ("web --file f=key:web/conf --file ./f=secret:web/db", 2, "--file ./f has two sources"),
+        ("web --port 80 --http health", 2, "write a path such as /health"),
         ("web --env A=web/conf", 2, "write NAME=key:KEY"),
     ] {
         site.user.fails(

@@ -95,7 +95,7 @@ pub(crate) struct Proxy {
 }
 
 impl EnvoyOptions {
-    /// Default options for this program.
+    /// Options of an Envoy that shares its log with the program beside it.
     pub(crate) fn of(envoy_binary: PathBuf, metrics_port: Option<u16>) -> Self {
         Self {
             metrics_port,
@@ -104,7 +104,7 @@ impl EnvoyOptions {
             envoy_binary,
             drain_time: None,
             bootstrap: false,
-            arguments: Vec::new(),
+            arguments: vec!["--log-level".into(), "warn".into()],
         }
     }
 

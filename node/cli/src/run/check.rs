@@ -19,13 +19,13 @@ const PROBE_WITHIN: Ttl = Ttl::seconds(5);
 #[group(skip)]
 pub(super) struct CheckOptions {
     /// Check by an HTTP request to this path of the instance, or to a URL [default: a connection to its port]
-    #[arg(long, value_name = "PATH|URL", group = "check")]
+    #[arg(long, value_name = "PATH|URL", value_parser = path_or_url, group = "check")]
     http: Option<String>,
     /// Check by a TCP connection to this address
-    #[arg(long, value_name = "HOST:PORT", group = "check")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, group = "check")]
     tcp: Option<String>,
     /// Check by gRPC's health service at this address
-    #[arg(long, value_name = "HOST:PORT", group = "check")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, group = "check")]
     grpc: Option<String>,
     /// Interval between two checks while they pass
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
@@ -126,4 +126,13 @@ impl<'a> Checker<'a> {
             pace,
         }))
     }
+}
+
+fn path_or_url(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.starts_with('/') || text.contains(':');
+    is_valid.then(|| text.to_owned()).ok_or("write a path such as /health, or a URL")
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    text.contains(':').then(|| text.to_owned()).ok_or("write a host and a port, such as 127.0.0.1:8080")
 }

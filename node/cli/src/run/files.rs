@@ -1,6 +1,7 @@
 //! Files of the program. New content is written beside each file, validated there, and then renamed.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, OpenOptions},
     io::{self, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
@@ -27,12 +28,16 @@ struct File {
 
 impl Files {
     /// # Errors
-    /// A file's folder doesn't exist.
+    /// A file's folder doesn't exist, or a file is named twice.
     pub(super) fn new(bindings: &[Binding]) -> Result<Self, Failure> {
         let files = bindings.iter().map(|binding| {
             File::new(binding).map_err(|error| Failure::Usage(format!("--file {}: {error}", binding.name)))
         });
-        files.collect::<Result<_, _>>().map(Self)
+        let (files, mut claims) = (files.collect::<Result<Vec<_>, _>>()?, BTreeSet::new());
+        if let Some(file) = files.iter().find(|file| !claims.insert(&file.claim)) {
+            return Err(Failure::Usage(format!("--file {} has two sources; give it one", file.binding.name)));
+        }
+        Ok(Self(files))
     }
 
     /// Names for a [`Claim`](crate::claim::Claim) on each file.
@@ -54,7 +59,9 @@ impl Files {
     /// Copies the staged files whose targets don't exist yet. A file that is validated may include another one.
     pub(super) fn place_missing(&self) -> Result<(), String> {
         let mut missing = self.0.iter().filter(|file| !file.path.exists() && !file.path.is_symlink());
-        missing.try_for_each(|file| fs::copy(&file.staged, &file.path).map(drop).map_err(|error| file.problem(&error)))
+        missing.try_for_each(|file| {
+            fs::copy(&file.staged, &file.path).map(drop).map_err(|error| file.problem(&error))
+        })
     }
 
     /// Replaces each file by what was staged.
@@ -83,7 +90,8 @@ impl Drop for Files {
 
 impl File {
     fn new(binding: &Binding) -> io::Result<Self> {
-        let path = std::path::absolute(&binding.name)?;
+        // A link stays, and its target is replaced.
+        let path = fs::canonicalize(&binding.name).or_else(|_| std::path::absolute(&binding.name))?;
         let (Some(folder), Some(name), false) = (path.parent(), path.file_name(), path.is_dir()) else {
             return Err(io::Error::other("it is a folder; name a file"));
         };

@@ -33,6 +33,8 @@ use crate::{Streams, connect::Sidecar, exit::Failure, watchdog::ListedInstance};
 
 /// Longest wait for the cluster at the start and at the end, which don't depend on it.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const HIDDEN_PEERS: &str = "the credential must be allowed to read the service and its nodes, so that the instances can take \
+                            turns at a change; spine app makes such a token";
 const STARTING: &str = "the program is starting";
 const LOOPBACK: &str = "127.0.0.1";
 
@@ -45,6 +47,7 @@ pub(super) struct Listing<'a, 'b> {
     /// Node of the instance, once it is registered.
     pub(super) node: watch::Sender<Option<String>>,
     report: watch::Sender<Report>,
+    was_hidden: AtomicBool,
     has_sidecar: AtomicBool,
     sidecar_stop: Notify,
 }
@@ -68,6 +71,7 @@ impl<'a, 'b> Listing<'a, 'b> {
             registered: OnceLock::new(),
             node: watch::Sender::new(None),
             report: watch::Sender::new(report),
+            was_hidden: AtomicBool::new(false),
             has_sidecar: AtomicBool::new(false),
             sidecar_stop: Notify::new(),
         }
@@ -106,11 +110,7 @@ impl<'a, 'b> Listing<'a, 'b> {
                 // An agent may not have passed the registration on yet.
                 Ok(_) if Instant::now() < until => sleep(RETRY_AFTER).await,
                 Ok(_) => {
-                    return Err(Failure::GuardFailed(format!(
-                        "the credential must be allowed to read the nodes of {}, so that its instances can take turns at a \
-                         change; spine app makes such a token",
-                        self.run.service
-                    )));
+                    return Err(Failure::GuardFailed(HIDDEN_PEERS.into()));
                 }
             }
         }
@@ -178,9 +178,10 @@ impl<'a, 'b> Listing<'a, 'b> {
             (Some(address), _) => (Registration::new(&run.service, address, run.port), address.clone()),
             // Without an address of its own, the instance follows that of its host.
             (None, Some((address, host))) => {
-                let registration = Registration::new(&run.service, "", run.port);
-                let id = format!("{}@{host}:{}", run.service, run.port);
-                (if run.port == 0 { registration } else { registration.id(&id) }, address.to_string())
+                let own =
+                    if run.port == 0 { format!("pid{}", std::process::id()) } else { run.port.to_string() };
+                let id = format!("{}@{host}:{own}", run.service);
+                (Registration::new(&run.service, "", run.port).id(&id), address.to_string())
             }
             (None, None) => {
                 let address = self.own_address().await?.to_string();
@@ -298,6 +299,19 @@ impl<'a, 'b> Listing<'a, 'b> {
     pub(super) async fn peers(&self) -> Result<Vec<Peer>, Error> {
         let endpoints = self.client.within(ANSWER_WITHIN).catalog.instances(&self.run.service).await?;
         Ok(endpoints.into_iter().map(Peer::from).collect())
+    }
+
+    /// Says once that the list lacks the instance, although the cluster takes its reports.
+    pub(super) fn warn_if_hidden(&self, peers: &[Peer]) {
+        let is_reported =
+            self.registered.get().is_some_and(|(guard, _)| matches!(guard.state(), State::Registered { .. }));
+        if is_reported
+            && !peers.iter().any(|peer| self.is_own(peer))
+            && !self.was_hidden.swap(true, Ordering::Relaxed)
+        {
+            self.log
+                .warn(format_args!("waiting until the service's list shows this instance: {HIDDEN_PEERS}"));
+        }
     }
 
     pub(super) fn is_own(&self, peer: &Peer) -> bool {

@@ -25,7 +25,9 @@ use crate::{
 
 /// Time limit of `--validate`.
 const VALIDATE_WITHIN: Duration = Duration::from_secs(30);
-/// Length of its output that is shown.
+/// Size of a variable that Linux takes, with its name.
+const VARIABLE_BYTES_MAX: usize = 128 << 10;
+/// Length of the validation's output that is shown.
 const OUTPUT_BYTES_MAX: usize = 2 << 10;
 
 /// Program, with the watchdog that cleans up if this process is killed.
@@ -169,6 +171,9 @@ fn command(run: &Run, program: &OsStr, values: &Values) -> Result<Command, Strin
         }
     }
     for variable in &run.variables {
+        if values.of(variable).len() + variable.name.len() + 2 > VARIABLE_BYTES_MAX {
+            return Err(format!("the {} is too large for a variable; use --file", variable.source));
+        }
         if values.of(variable).contains(&0) {
             return Err(format!(
                 "the {} has a zero byte, which no variable can hold; use --file",

@@ -73,7 +73,7 @@ pub(super) struct Supervisor<'a, 'b, 'c> {
     /// Values that it was last given.
     loaded: Values,
     change: Option<ValueChange>,
-    /// Values that were last tried, and when that ended.
+    /// Values that were last tried while the check failed, and when that ended.
     tried: Option<(Index, Instant)>,
     health: Health,
 }
@@ -144,7 +144,8 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
                 self.check(&checker).await?;
                 next_check = Instant::now() + self.check_interval();
             }
-            let values = newest.borrow_and_update().clone();
+            // A deleted source keeps its applied value.
+            let values = self.applied.with(&newest.borrow_and_update());
             let pause = self.advance(values, &checker).await?;
             if self.program.is_absent() {
                 self.go_back(false, &checker).await?;
@@ -269,8 +270,14 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         match turn {
             _ if self.health.failing_since.is_some() => self.try_values(newest, checker).await?,
             Turn::Go => self.try_values(newest, checker).await?,
-            Turn::Wait(0) => return Ok(Some(LOOK_EVERY / 2)),
-            Turn::Wait(rounds) => return Ok(Some(LOOK_EVERY * rounds)),
+            Turn::Unlisted => {
+                self.listing.warn_if_hidden(&peers);
+                return Ok(Some(LOOK_EVERY));
+            }
+            // Each further round takes at least that long.
+            Turn::Wait(rounds) => {
+                return Ok(Some(LOOK_EVERY + self.run.healthy_for.saturating_mul(rounds - 1)));
+            }
             Turn::Blocked => {
                 self.log.warn(format_args!(
                     "not trying the values of index {}, which another instance has refused",
@@ -296,12 +303,16 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         let (index, was_healthy) = (newest.index(), self.health.failing_since.is_none());
         let (at, mut shown) = (|stage| Some(ValueChange { stage, index }), self.refusal());
         // A bad key must not keep a new password from an instance that needs it.
-        let with_secrets = self.applied.with_secrets_of(&newest);
-        let is_needed = !was_healthy && !with_secrets.has_content_of(&self.applied) && !with_secrets.has_content_of(&newest);
+        let with_secrets = self.applied.with(&newest.secrets());
+        let is_needed = !was_healthy
+            && !with_secrets.has_content_of(&self.applied)
+            && !with_secrets.has_content_of(&newest);
         self.show(at(ChangeStage::Applying));
         if self.apply(newest, &format!("the values of index {}", index.0), checker).await? {
             shown = None;
-        } else if is_needed && self.apply(with_secrets, "the new secrets with the former keys", checker).await? {
+        } else if is_needed
+            && self.apply(with_secrets, "the new secrets with the former keys", checker).await?
+        {
             shown = at(ChangeStage::Refused);
         } else {
             if was_healthy {
@@ -313,7 +324,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
             }
         }
         self.show(shown);
-        self.tried = Some((index, Instant::now()));
+        self.tried = (!was_healthy).then(|| (index, Instant::now()));
         Ok(())
     }
 
@@ -359,7 +370,12 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
     }
 
     /// Gives the program the staged values. The inner error says how it has failed on them.
-    async fn load(&mut self, values: &Values, may_reload: bool, checker: &Checker<'_>) -> Result<Result<(), String>, End> {
+    async fn load(
+        &mut self,
+        values: &Values,
+        may_reload: bool,
+        checker: &Checker<'_>,
+    ) -> Result<Result<(), String>, End> {
         let can_go_back = self.health.startup.is_some();
         let problem = match self.switch_to(values, may_reload, checker).await {
             Ok(true) => return Ok(Ok(())),
@@ -379,11 +395,18 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
     /// Signal by which the program can take these values. One that has never passed may not handle it yet.
     fn reload_signal(&mut self, values: &Values) -> Option<Signal> {
         let has_same_variables = !values.differ(&self.loaded, &self.run.variables);
-        self.run.reload.filter(|_| has_same_variables && self.program.is_running() && self.health.startup.is_some())
+        self.run
+            .reload
+            .filter(|_| has_same_variables && self.program.is_running() && self.health.startup.is_some())
     }
 
     /// Reloads or restarts the program with the staged values. Returns false if its check doesn't pass then.
-    async fn switch_to(&mut self, values: &Values, may_reload: bool, checker: &Checker<'_>) -> Result<bool, End> {
+    async fn switch_to(
+        &mut self,
+        values: &Values,
+        may_reload: bool,
+        checker: &Checker<'_>,
+    ) -> Result<bool, End> {
         let reload = self.reload_signal(values).filter(|_| may_reload);
         if reload.is_none() {
             self.drain("the program is restarting").await?;
@@ -427,7 +450,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
     async fn end_program(&mut self, signal: Signal) -> Result<Option<ExitStatus>, End> {
         let until = Instant::now() + self.run.grace;
         if self.program.is_running() {
-            self.program.signal(signal);
+            self.program.signal(self.run.stop_signal.unwrap_or(signal));
             match self.during(tokio::time::sleep_until(until)).await {
                 Ok(()) => self.log.warn(format_args!(
                     "killing the program, which hasn't ended within {:?}",
@@ -466,9 +489,9 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
             (End::Exited(status), _) => {
                 self.log.note(why);
                 if status.success() && self.run.socket().is_some_and(is_busy) {
-                    self.log.warn(
-                        "a daemon still has its port, and isn't listed; run the program in the foreground",
-                    );
+                    let problem =
+                        "a daemon still has its port, and isn't listed; run the program in the foreground";
+                    return Err(Failure::Other(problem.into()));
                 }
                 exit_of(status)
             }

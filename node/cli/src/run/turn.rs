@@ -25,7 +25,9 @@ pub(super) struct Peer {
 pub(super) enum Turn {
     /// It may try them.
     Go,
-    /// About so many rounds of other instances come first.
+    /// The list doesn't show its position yet.
+    Unlisted,
+    /// So many rounds of other instances come first, at least one.
     Wait(u32),
     /// An instance has refused them.
     Blocked,
@@ -65,7 +67,7 @@ pub(super) fn decide(peers: &[Peer], is_own: impl Fn(&Peer) -> bool, index: Inde
     }
     let waiting = Some(ValueChange { stage: ChangeStage::Waiting, index });
     let Some(own) = peers.iter().find(|peer| is_own(peer) && peer.change == waiting) else {
-        return Turn::Wait(0);
+        return Turn::Unlisted;
     };
     let position = |peer: &'_ Peer| (peer.modify_index, peer.node.clone(), peer.id.clone());
     let living = peers.iter().filter(|peer| peer.is_alive);
@@ -118,8 +120,8 @@ mod tests {
 
     #[test]
     fn an_instance_waits_until_the_list_shows_its_position() {
-        assert_eq!(turn_of(0, &["", ""]), Turn::Wait(0));
-        assert_eq!(turn_of(0, &["waiting 5"]), Turn::Wait(0));
+        assert_eq!(turn_of(0, &["", ""]), Turn::Unlisted);
+        assert_eq!(turn_of(0, &["waiting 5"]), Turn::Unlisted);
     }
 
     #[test]

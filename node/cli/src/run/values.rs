@@ -1,6 +1,12 @@
 //! Keys and secrets of the program: reads them, and follows their changes.
 
-use std::{cmp::Reverse, collections::{BTreeMap, BTreeSet}, convert::Infallible, fmt, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    fmt,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -83,19 +89,27 @@ impl Values {
         self.0.values().map(|value| &value.bytes).eq(other.0.values().map(|value| &value.bytes))
     }
 
-    /// These keys, with the secrets of the others.
-    pub(super) fn with_secrets_of(&self, other: &Self) -> Self {
-        let secrets = other.0.iter().filter(|(source, _)| matches!(source, Source::Secret(_)));
-        Self(self.0.iter().chain(secrets).map(|(source, value)| (source.clone(), value.clone())).collect())
+    /// These values, replaced by those that the others have.
+    pub(super) fn with(&self, other: &Self) -> Self {
+        Self(self.0.iter().chain(&other.0).map(|(source, value)| (source.clone(), value.clone())).collect())
+    }
+
+    /// The secrets alone.
+    pub(super) fn secrets(&self) -> Self {
+        let mut secrets = self.clone();
+        secrets.0.retain(|source, _| matches!(source, Source::Secret(_)));
+        secrets
     }
 
     /// Hides the secrets in the output of a command. A parser may quote a line or a word of one.
     pub(super) fn redact(&self, output: &[u8]) -> String {
         let secrets = self.0.iter().filter(|(source, _)| matches!(source, Source::Secret(_)));
         let secrets: Vec<_> = secrets.map(|(_, secret)| String::from_utf8_lossy(&secret.bytes)).collect();
-        let lines = secrets.iter().flat_map(|secret| secret.lines()).map(str::trim).filter(|line| !line.is_empty());
+        let lines =
+            secrets.iter().flat_map(|secret| secret.lines()).map(str::trim).filter(|line| !line.is_empty());
         let words = lines.clone().flat_map(|line| line.split(|letter: char| !letter.is_alphanumeric()));
-        let mut parts: Vec<_> = lines.chain(words.filter(|word| word.len() >= HIDDEN_WORD_BYTES_MIN)).collect();
+        let mut parts: Vec<_> =
+            lines.chain(words.filter(|word| word.len() >= HIDDEN_WORD_BYTES_MIN)).collect();
         parts.sort_by_key(|part| Reverse(part.len()));
         // No output has this character, so a later part can't match within a replacement.
         let output = String::from_utf8_lossy(output).replace('\0', "");
@@ -134,7 +148,7 @@ pub(super) async fn first(run: &Run, client: &Client, log: &Log<'_>) -> Result<V
     Err(Failure::NotFound(format!("there is no {missing}; store it with spine {command} put")))
 }
 
-/// Keeps `newest` up to date. A deleted source keeps its last value, and so does one that can't be read.
+/// Keeps `newest` equal to the sources that exist, as far as a server answers.
 pub(super) async fn follow(
     run: &Run,
     client: &Client,
@@ -154,9 +168,9 @@ pub(super) async fn follow(
                     log.note("following the values again");
                 }
                 for source in sources(run).filter(|source| !found.0.contains_key(source)) {
-                    log.warn(format_args!("the {source} was deleted; keeping its last value"));
+                    log.warn(format_args!("the {source} was deleted; the program keeps its value"));
                 }
-                newest.send_modify(|newest| newest.0.extend(found.0));
+                newest.send_replace(found);
                 while changes.next().await?.events.is_empty() {}
             }
         };
@@ -217,7 +231,8 @@ mod tests {
     fn each_line_and_each_word_of_a_secret_is_hidden() {
         let value = |text: &'static str| Value { bytes: text.into(), index: Index(1) };
         let sources = [Source::Key("conf".into()), Source::Secret("db".into())];
-        let values = Values(sources.into_iter().zip([value("unknown"), value("hunter2 on;\n  den\n")]).collect());
+        let values =
+            Values(sources.into_iter().zip([value("unknown"), value("hunter2 on;\n  den\n")]).collect());
         let shown = values.redact(b"unknown \"hunter2\" on line 1: hunter2 on; then den");
         assert_eq!(shown, "unknown \"<hidden>\" on line 1: <hidden> then <hidden>");
     }

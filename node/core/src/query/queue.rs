@@ -161,7 +161,11 @@ fn is_free_consul_lock(record: &Record, state: &State) -> bool {
 
 impl State {
     /// Reason for which the queue of its name keeps a key of `consul lock` from being locked.
-    pub(crate) fn queue_refusal(&self, Locking { key, lease, .. }: &Locking, budget: &mut TxnBudget) -> Option<Unmet> {
+    pub(crate) fn queue_refusal(
+        &self,
+        Locking { key, lease, .. }: &Locking,
+        budget: &mut TxnBudget,
+    ) -> Option<Unmet> {
         let name = key.strip_suffix(CONSUL_LOCK).filter(|_| self.has(Feature::ConsulLocksWaitForQueues));
         let is_held = || self.kv().head(key).is_some_and(|row| row.lock == Some(*lease));
         let name = name.filter(|_| !is_held())?;
