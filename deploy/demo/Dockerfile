@@ -1,4 +1,4 @@
-# Two images for compose.yaml, from the root of the repository: the registry, and what the Python programs need.
+# Images for compose.yaml, from the root of the repository: the registry, the Python programs, and those with `spine run`.
 FROM rust:1.100-slim AS build
 WORKDIR /src
 COPY . .
@@ -15,7 +15,11 @@ COPY deploy/demo/requirements.txt .
 RUN pip install --no-cache-dir --no-deps --requirement requirements.txt
 COPY client/python /src/hms_spine
 RUN pip install --no-cache-dir --no-deps --no-build-isolation /src/hms_spine
-COPY deploy/demo/kiosk.py deploy/demo/gateway.py ./
+COPY deploy/demo/kiosk.py deploy/demo/photo.py deploy/demo/gateway.py ./
 ENV PYTHONUNBUFFERED=1
 USER nobody
 ENTRYPOINT ["python"]
+
+FROM python AS spine-run
+COPY --from=build /src/target/release/spine /usr/local/bin/spine
+ENTRYPOINT ["spine"]

@@ -5,8 +5,8 @@ name: spine-demo
 services:
   registry:
     build: { context: ../.., dockerfile: deploy/demo/Dockerfile, target: registry }
-    # The other containers can reach the HTTP port. `ports` publishes it on this machine only.
-    command: ["dev", "--http-addr", "0.0.0.0:8500", "--grpc-addr", "127.0.0.1:8502"]
+    # The other containers can reach both ports. `ports` publishes the HTTP port on this machine only.
+    command: ["dev", "--http-addr", "0.0.0.0:8500", "--grpc-addr", "0.0.0.0:8502"]
     ports: ["127.0.0.1:8500:8500"]
     healthcheck:
       test: ["CMD", "spine", "members", "--addr", "127.0.0.1:8502"]
@@ -21,9 +21,8 @@ services:
     depends_on: { registry: { condition: service_healthy } }
 
   photo-svc:
-    build: { context: ../.., dockerfile: deploy/demo/Dockerfile, target: python }
-    command: ["kiosk.py", "photo-svc", "--host", "0.0.0.0", "--port", "5002", "--url", "http://photo-svc:5002"]
-    environment: { REG_URL: "http://registry:8500" }
+    build: { context: ../.., dockerfile: deploy/demo/Dockerfile, target: spine-run }
+    command: ["run", "photo-svc", "--addr", "registry:8502", "--port", "5002", "--http", "/health", "--", "python", "photo.py", "--host", "0.0.0.0", "--port", "5002"]
     depends_on: { registry: { condition: service_healthy } }
 
   gateway:

@@ -2,9 +2,9 @@
 
     python3 deploy/demo/run.py
 
-starts all four, and then reads commands: `stop email-svc`, `start email-svc`, `kill email-svc` (which prevents the
+starts all four, and then reads commands: `stop email-svc`, `start email-svc`, `kill email-svc` (which prevents its
 deregistration), `status` and `quit`. Ctrl-C and the end of the input have the same effect as `quit`. The demo only ends
-processes that it started.
+processes that it started. `email-svc` registers itself, and `photo-svc` is registered by `spine run`.
 
 The registry's binary is `$SPINE_BIN`, or else the one in `target/release`, which is built if it doesn't exist. The
 Python packages are installed in a separate virtual environment, with the versions in `requirements.txt`.
@@ -20,6 +20,7 @@ import signal
 import subprocess
 import sys
 import time
+import urllib.parse
 import urllib.request
 import venv
 from collections.abc import Callable
@@ -49,11 +50,11 @@ class Program:
     """One program of the demo: its command, and its process while it runs."""
 
     def __init__(self, name: str, command: list[str], url: str, ready: str, log: Path, reg_url: str) -> None:
-        """Creates a program without starting it. `ready`: path below `url` that returns 200 once it is ready."""
+        """Creates a program without starting it. `ready`: URL or path that returns 200 once it is ready."""
         self.name = name
         self.url = url
         self._command = command
-        self._ready_url = url + ready
+        self._ready_url = urllib.parse.urljoin(url, ready)
         self._log = log
         # No bytecode beside the sources, so that the checkout doesn't change.
         self._environment = {**os.environ, "REG_URL": reg_url, "PYTHONDONTWRITEBYTECODE": "1"}
@@ -124,10 +125,15 @@ def programs(ports: list[int], spine: Path, python: Path, logs: Path) -> list[Pr
         command = [str(python), str(HERE / file), *arguments, "--port", str(port)]
         return Program(name, command, f"http://127.0.0.1:{port}", "/health", logs / f"{name}.log", reg_url)
 
+    run = [str(spine), "run", "photo-svc", "--addr", f"127.0.0.1:{grpc}", "--port", str(photo), "--http", "/health"]
+    run += ["--", str(python), str(HERE / "photo.py"), "--port", str(photo)]
+    # The gateway gets this kiosk only when its check has passed.
+    passing = f"{reg_url}/v1/agent/health/service/name/photo-svc"
+
     return [
         Program("registry", registry, reg_url, "/readyz", logs / "registry.log", reg_url),
         script("email-svc", "kiosk.py", email, "email-svc"),
-        script("photo-svc", "kiosk.py", photo, "photo-svc"),
+        Program("photo-svc", run, f"http://127.0.0.1:{photo}", passing, logs / "photo-svc.log", reg_url),
         script("gateway", "gateway.py", gateway),
     ]
 

@@ -1,6 +1,6 @@
 //! `deploy/demo`, run as its description says. One command starts the registry, two kiosks and the gateway. A
 //! kiosk is stopped, started, killed and started again. Its registration disappears, the gateway answers 503
-//! for this kiosk alone, and traffic resumes.
+//! for this kiosk alone, and traffic resumes. The same commands work for the other kiosk, which `spine run` lists.
 //!
 //! The compose file describes the same with containers. Its commands are run without containers, in
 //! namespaces of their own (root).
@@ -47,6 +47,7 @@ const REMOVED_WITHIN: Duration = Duration::from_mins(2);
 #[test]
 fn a_kiosk_goes_and_comes_back_and_the_other_never_notices() {
     let mut demo = Demo::start::<5>("run.py");
+    wait::until_true("the gateway knows the other kiosk", SOON, || demo.call("photo").0 == 200);
     let first = demo.email_becomes(200);
     assert_eq!(first["kiosk"], "email-svc");
     assert_eq!(demo.listed(), ["consul", "email-svc", "photo-svc"]);
@@ -82,8 +83,16 @@ fn a_kiosk_goes_and_comes_back_and_the_other_never_notices() {
     demo.say("start email-svc", "email-svc runs");
     demo.email_becomes(200);
 
-    // Four programs, and the kiosk twice more.
-    demo.end(6);
+    // `spine run` deregisters the other kiosk, also if it is killed.
+    for verb in ["stop", "kill"] {
+        demo.say(&format!("{verb} photo-svc"), "photo-svc stopped");
+        wait::until_true("the listing is gone", SOON, || demo.listed() == ["consul", "email-svc"]);
+        demo.say("start photo-svc", "photo-svc runs");
+        wait::until_true("the kiosk answers again", SOON, || demo.call("photo").0 == 200);
+    }
+
+    // Four programs, and each kiosk twice more.
+    demo.end(8);
 }
 
 #[test]
@@ -101,13 +110,15 @@ fn the_commands_of_the_compose_file_bring_it_up() {
         namespace::hosts(&names, packages.path());
         for service in &services {
             let is_registry = service.name == "registry";
-            let mut command = if is_registry {
+            let mut command = if ["dev", "run"].contains(&service.command[0].as_str()) {
                 Command::new(spine_process::binary())
             } else {
                 Command::new(environment.join("bin/python"))
             };
             command.args(&service.command).current_dir(&demo);
             command.env("PYTHONPATH", packages.path()).env("PYTHONDONTWRITEBYTECODE", "1");
+            // `spine run` finds `python` there.
+            command.env("PATH", environment.join("bin"));
             command.envs(service.registry.map(|url| ("REG_URL", url)));
             start(&mut command);
             // The kiosks and the gateway wait until the registry is healthy.
