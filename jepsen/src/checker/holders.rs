@@ -92,6 +92,9 @@ impl HoldersReport {
             {
                 blame("two holders", format!("{contest}: for {overlap:.1?}"));
             }
+            if let Some([earlier, later]) = observed.unordered_fences() {
+                blame("fencing number doesn't rise", format!("{contest}: {later} after {earlier}"));
+            }
             if observed.lacks_successor() {
                 blame("no successor", contest.to_string());
             }

@@ -1,15 +1,18 @@
 //! Files in which holders note their actions, and the holder that uses the Rust client.
 //!
-//! A holder appends a line `FIRST NOW` for each action: the time of its term's first action, and that of this
-//! one. So a holder that the machine has stalled isn't taken for one that has stepped down. The files don't
-//! pass the network, and the times are microseconds of the monotonic clock, which all processes share.
+//! A holder appends a line `FIRST NOW FENCE` for each action: the time of its term's first action, that of this
+//! one, and its fencing number or `-`. So a holder that the machine has stalled isn't taken for one that has
+//! stepped down. The files don't pass the network, and the times are microseconds of the monotonic clock, which
+//! all processes share.
+//!
+//! A holder releases its lock after [`TURN`] if its [`turns_marker`] exists. It looks after each action.
 
 use std::{
     collections::BTreeMap,
     error::Error,
     fs::{self, File},
     io::Write,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -24,6 +27,8 @@ use crate::clock::Micros;
 const PAUSE: Duration = Duration::from_millis(100);
 /// Time before the next attempt to take the lock.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Length of a term while holders take turns.
+const TURN: Duration = Duration::from_secs(1);
 
 /// Returns the machine's monotonic time.
 pub(super) fn now() -> Micros {
@@ -31,19 +36,25 @@ pub(super) fn now() -> Micros {
     Micros(0).after(time)
 }
 
-/// Reads the terms of one side. A program that has never acted has no file.
+/// Returns the file whose existence makes the holder with this file of actions take turns.
+pub(super) fn turns_marker(actions: &Path) -> PathBuf {
+    actions.with_added_extension("turns")
+}
+
+/// Reads the terms of one program. A program that has never acted has no file.
 pub(super) fn terms(file: &Path, side: Side) -> Vec<Term> {
     let text = fs::read_to_string(file).unwrap_or_default();
     let action = |line: &str| {
         // The last line may be incomplete.
-        let (first, at) = line.strip_suffix('\n')?.split_once(' ')?;
-        Some((Micros(first.parse().ok()?), Micros(at.parse().ok()?)))
+        let mut numbers = line.strip_suffix('\n')?.split(' ').map(|word| word.parse().ok());
+        let (first, last) = (Micros(numbers.next()??), Micros(numbers.next()??));
+        Some(Term { side, first, last, fence: numbers.next()? })
     };
-    let mut lasts = BTreeMap::new();
-    for (first, at) in text.split_inclusive('\n').filter_map(action) {
-        lasts.insert(first, at);
+    let mut terms = BTreeMap::new();
+    for term in text.split_inclusive('\n').filter_map(action) {
+        terms.insert(term.first, term);
     }
-    lasts.into_iter().map(|(first, last)| Term { side, first, last }).collect()
+    terms.into_values().collect()
 }
 
 /// Takes a lock with the Rust client again and again, and acts while it holds it.
@@ -52,6 +63,7 @@ pub(super) fn terms(file: &Path, side: Side) -> Vec<Term> {
 /// The file can't be written, or the addresses are invalid.
 #[expect(clippy::print_stderr, reason = "the log of this process")]
 pub fn hold(file: &Path, lock: &str, addresses: &str) -> Result<(), Box<dyn Error>> {
+    let turns = turns_marker(file);
     let mut file = File::options().create(true).append(true).open(file)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client = Client::connect(addresses)?;
@@ -62,14 +74,17 @@ pub fn hold(file: &Path, lock: &str, addresses: &str) -> Result<(), Box<dyn Erro
                     let mut at = first;
                     // An action counts only if the lock outlasts it, so a stalled process can't appear to
                     // act late.
-                    let lost = loop {
+                    loop {
                         if let Ok(lost) = timeout(PAUSE, guard.lost()).await {
-                            break lost;
+                            eprintln!("lost at {}: {lost:?}", now());
+                            break;
                         }
-                        file.write_all(format!("{} {}\n", first.0, at.0).as_bytes())?;
+                        file.write_all(format!("{} {} {}\n", first.0, at.0, guard.fence()).as_bytes())?;
+                        if at.since(first) >= TURN && turns.exists() {
+                            break;
+                        }
                         at = now();
-                    };
-                    eprintln!("lost at {}: {lost:?}", now());
+                    }
                 }
                 Err(error) => eprintln!("not acquired at {}: {error}", now()),
             }

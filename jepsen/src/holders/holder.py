@@ -6,6 +6,7 @@
 """
 
 import math
+import os
 import signal
 import sys
 import time
@@ -15,6 +16,8 @@ import traceback
 PAUSE = 0.1
 #: Seconds before the next attempt to become the holder.
 RETRY_PAUSE = 0.5
+#: Microseconds of a term while holders take turns.
+TURN = 1_000_000
 
 
 def now() -> int:
@@ -25,25 +28,28 @@ def now() -> int:
 class Term:
     """Actions without a break."""
 
-    def __init__(self, file: str) -> None:
+    def __init__(self, file: str, fence: int | str = "-") -> None:
         self._file = file
+        self._fence = fence
+        self.is_over = False
         self._first: int | None = None
 
     def act(self, at: int) -> None:
         self._first = self._first or at
         with open(self._file, "a") as file:
-            file.write(f"{self._first} {at}\n")
+            file.write(f"{self._first} {at} {self._fence}\n")
+        self.is_over = at - self._first >= TURN and os.path.exists(f"{self._file}.turns")
 
 
 def command(file: str, stops_in: str) -> None:
-    term, end = Term(file), math.inf
+    term, end = Term(file, os.environ.get("SPINE_FENCE", "-")), math.inf
 
     def stop(*_: object) -> None:
         nonlocal end
         end = min(end, time.monotonic() + float(stops_in))
 
     signal.signal(signal.SIGTERM, stop)
-    while time.monotonic() < end:
+    while time.monotonic() < end and not term.is_over:
         term.act(now())
         time.sleep(PAUSE)
 
@@ -55,8 +61,8 @@ def lock(file: str, name: str, *urls: str) -> None:
     while True:
         try:
             with spine.lock(name) as held:
-                term = Term(file)
-                while True:
+                term = Term(file, held.fence)
+                while not term.is_over:
                     # The time is taken before the check, so a stalled process can't appear to act late.
                     at = now()
                     held.check()

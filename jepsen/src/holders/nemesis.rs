@@ -99,7 +99,9 @@ fn delete_key(server: Node, contest: Contest) -> io::Result<()> {
             return require(response["deleted"] == "1", "Patroni has no leader key");
         }
         Program::PatroniConsul => format!("service/{name}/leader"),
-        Program::ConsulLock | Program::SpineLock | Program::Rust | Program::Python => format!("{name}/"),
+        Program::ConsulLock | Program::SpineLock | Program::Rust | Program::Python | Program::Mixed => {
+            format!("{name}/")
+        }
     };
     // In a queue the oldest key holds the lock. The other locks have only one key.
     let keys = request(server, HTTP, "GET", &format!("/v1/kv/{prefix}?recurse"), b"")?;

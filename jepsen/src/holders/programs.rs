@@ -12,7 +12,7 @@ use spine_testbed::{process::Process, wait};
 use super::{
     actions,
     fleet::{self, DATA, ETCD, Fleet, GRPC, HTTP, RESPONSE_TIMEOUT, STEP_WITHIN, address, host_of},
-    record::{COMMAND_STOPS_IN, Contest, Program, Route, Side, Term},
+    record::{COMMAND_STOPS_IN, Contest, Program, Route, Side, Term, name},
 };
 use crate::{
     db, http,
@@ -55,7 +55,24 @@ impl Programs {
             let is_replica = || http::get(api, "/replica", RESPONSE_TIMEOUT).is_ok_and(|it| it.is_success());
             self.await_that(*contest, "has a replica", is_replica)?;
         }
-        Ok(())
+        let mut mixed = contests.iter().filter(|contest| contest.program == Program::Mixed);
+        mixed.try_for_each(|contest| self.await_turns(*contest))
+    }
+
+    /// Waits until each program of both sides has held the lock. Then ends the turns on the incumbent's side, so
+    /// that the fault hits a holder.
+    fn await_turns(&self, contest: Contest) -> io::Result<()> {
+        for program in contest.program.contenders() {
+            let has_held = |side| !actions::terms(&self.actions(contest, side, program), side).is_empty();
+            let expected = format!("has {} as its holder on both hosts", name(&program));
+            self.await_that(contest, &expected, || has_held(Side::Incumbent) && has_held(Side::Successor))?;
+        }
+        for program in contest.program.contenders() {
+            fs::remove_file(actions::turns_marker(&self.actions(contest, Side::Incumbent, program)))?;
+        }
+        let removed = actions::now();
+        let is_kept = |term: &Term| term.side == Side::Incumbent && term.last > removed;
+        self.await_that(contest, "stays with the incumbent", || self.terms(contest).iter().any(is_kept))
     }
 
     /// Waits for a condition of a contest, which `expected` describes.
@@ -73,8 +90,11 @@ impl Programs {
 
     /// Returns the terms of a contest so far, in the order of their starts.
     pub(super) fn terms(&self, contest: Contest) -> Vec<Term> {
-        let of_side = |side| actions::terms(&self.actions(contest, side), side);
-        let mut terms = [Side::Incumbent, Side::Successor].map(of_side).concat();
+        let mut terms = Vec::new();
+        for program in contest.program.contenders() {
+            let of_side = |side| actions::terms(&self.actions(contest, side, program), side);
+            terms.extend([Side::Incumbent, Side::Successor].map(of_side).concat());
+        }
         terms.sort_by_key(|term| term.first);
         terms
     }
@@ -86,10 +106,27 @@ impl Programs {
     }
 
     fn start_side(&mut self, fleet: &Fleet, contest: Contest, side: Side) -> io::Result<()> {
-        let (name, actions) = (contest.name(), self.actions(contest, side));
+        let mut programs = contest.program.contenders().into_iter();
+        programs.try_for_each(|program| self.start_program(fleet, contest, side, program))
+    }
+
+    fn start_program(
+        &mut self,
+        fleet: &Fleet,
+        contest: Contest,
+        side: Side,
+        program: Program,
+    ) -> io::Result<()> {
+        let mut log = self.file(contest, side, "log");
+        let actions = self.actions(contest, side, program);
+        if contest.program == Program::Mixed {
+            log.set_extension(format!("{}.log", name(&program)));
+            fs::write(actions::turns_marker(&actions), "")?;
+        }
+        let name = contest.name();
         let mut holder = Command::new(db::python()?);
         holder.arg("-B").arg(self.directory.join("holder.py")).arg(&actions);
-        let command = match contest.program {
+        let command = match program {
             Program::PatroniConsul | Program::PatroniEtcd => {
                 let postgres = address(host_of(side), Ports::of(contest).postgres);
                 holder.args(["postgres", &postgres.ip().to_string(), &postgres.port().to_string()]);
@@ -116,8 +153,9 @@ impl Programs {
                     .args(addresses.iter().map(|address| format!("http://{address}")));
                 holder
             }
+            Program::Mixed => unreachable!("it is no contender"),
         };
-        self.spawn(fleet, side, self.file(contest, side, "log"), command)
+        self.spawn(fleet, side, log, command)
     }
 
     fn spawn(&mut self, fleet: &Fleet, side: Side, log: PathBuf, mut command: Command) -> io::Result<()> {
@@ -189,8 +227,9 @@ impl Programs {
         Ok(settings)
     }
 
-    fn actions(&self, contest: Contest, side: Side) -> PathBuf {
-        self.directory.join(DATA).join(format!("{}-{}.actions", contest.name(), host_of(side)))
+    fn actions(&self, contest: Contest, side: Side, program: Program) -> PathBuf {
+        let file = format!("{}-{}.{}.actions", contest.name(), host_of(side), name(&program));
+        self.directory.join(DATA).join(file)
     }
 
     fn file(&self, contest: Contest, side: Side, extension: &str) -> PathBuf {

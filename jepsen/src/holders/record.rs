@@ -53,7 +53,7 @@ pub struct ContestRecord {
     pub listings: Vec<Listing>,
 }
 
-/// Two copies of a program, on two hosts, that contend for one lock.
+/// Copies of a program, on two hosts, that contend for one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Contest {
     /// The program.
@@ -62,7 +62,7 @@ pub struct Contest {
     pub route: Route,
 }
 
-/// Time in which one side acted as the holder without a break.
+/// Time in which one process acted as the holder without a break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Term {
     /// The side.
@@ -71,6 +71,8 @@ pub struct Term {
     pub first: Micros,
     /// Time of its last action.
     pub last: Micros,
+    /// Fencing number, if the program gets one.
+    pub fence: Option<u64>,
 }
 
 /// Answer of DNS for the primary, which holds until the next one.
@@ -159,6 +161,8 @@ pub enum Program {
     Rust,
     /// The lock of the Python client.
     Python,
+    /// `spine lock` and both clients, which take turns on one lock.
+    Mixed,
 }
 
 /// Time for which the command of `consul lock` and `spine lock` goes on acting after SIGTERM.
@@ -175,6 +179,7 @@ impl Trial {
         }
         let served = programs.iter().filter(|one| !self.target.is_peer() || one.peer() == Some(self.target));
         served
+            .filter(|program| **program != Program::Mixed || self.target == Target::Spine)
             .flat_map(|&program| [Route::Agent, Route::Direct].map(|route| Contest { program, route }))
             // Agents don't offer etcd's API.
             .filter(|contest| contest.program != Program::PatroniEtcd || contest.route == Route::Direct)
@@ -207,8 +212,13 @@ impl Program {
         match self {
             Self::PatroniConsul | Self::ConsulLock | Self::Python => Some(Target::Consul),
             Self::PatroniEtcd => Some(Target::Etcd),
-            Self::SpineLock | Self::Rust => None,
+            Self::SpineLock | Self::Rust | Self::Mixed => None,
         }
+    }
+
+    /// Returns the programs that each side runs.
+    pub(super) fn contenders(self) -> Vec<Self> {
+        if self == Self::Mixed { vec![Self::SpineLock, Self::Rust, Self::Python] } else { vec![self] }
     }
 
     /// Returns whether it is Patroni.

@@ -8,7 +8,7 @@ use spine_jepsen::{
         Contest, ContestRecord,
         HolderFault::{self, Cut, CutMany, DeleteKey, KillAgent, KillFollowers, KillMajority, PauseLeader},
         Listing,
-        Program::{self, ConsulLock, PatroniConsul, PatroniEtcd, Python, Rust, SpineLock},
+        Program::{self, ConsulLock, Mixed, PatroniConsul, PatroniEtcd, Python, Rust, SpineLock},
         Route::{self, Agent, Direct},
         Side::{self, Incumbent, Successor},
         Target, Term, Trial, TrialRecord,
@@ -22,7 +22,8 @@ fn at(second: u64) -> Micros {
 }
 
 fn trial(fault: HolderFault, program: Program, route: Route, terms: &[(Side, u64, u64)]) -> TrialRecord {
-    let terms = terms.iter().map(|&(side, first, last)| Term { side, first: at(first), last: at(last) });
+    let terms =
+        terms.iter().map(|&(side, first, last)| Term { side, first: at(first), last: at(last), fence: None });
     let contest = Contest { program, route };
     TrialRecord {
         trial: Trial { target: Target::Spine, fault, run: 1 },
@@ -67,6 +68,23 @@ fn patroni_and_own_locks_never_overlap_even_if_the_peer_does() {
 fn a_demoted_primary_that_returns_is_a_second_holder() {
     let terms = [(Incumbent, 1, 30), (Successor, 42, 91), (Incumbent, 61, 63)];
     assert_eq!(rules(&[trial(Cut, PatroniConsul, Agent, &terms)]), ["two holders"]);
+}
+
+#[test]
+fn mixed_clients_take_turns_one_at_a_time_with_rising_fencing_numbers() {
+    let turns = |third_begins, fences: [u64; 4]| {
+        let terms =
+            [(Successor, 1, 2), (Incumbent, 3, 6), (Incumbent, third_begins, 20), (Successor, 25, 91)];
+        let mut record = trial(Cut, Mixed, Agent, &terms);
+        for (term, fence) in record.contests[0].terms.iter_mut().zip(fences) {
+            term.fence = Some(fence);
+        }
+        rules(&[record])
+    };
+    assert_eq!(turns(7, [3, 9, 25, 26]), OK);
+    assert_eq!(turns(5, [3, 9, 25, 26]), ["two holders"]);
+    assert_eq!(turns(7, [3, 25, 9, 26]), ["fencing number doesn't rise"]);
+    assert_eq!(turns(7, [3, 9, 25, 25]), ["fencing number doesn't rise"]);
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
     let arguments = [
         "holders",
         "--target=spine",
-        "--program=spine_lock,rust,python",
+        "--program=spine_lock,rust,python,mixed",
         "--fault=cut,delete_key",
         "--runs=1",
     ];

@@ -17,7 +17,7 @@ const PATRONI_ROUND: Duration = Duration::from_secs(10);
 /// Figure of a contest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Measure {
-    /// Seconds in which both sides acted.
+    /// Seconds in which two holders acted.
     Overlap,
     /// Seconds in which DNS listed both sides as the primary.
     TwoInDns,
@@ -72,7 +72,7 @@ impl<'a> Observed<'a> {
             figures.push((Measure::TwoInDns, self.two_in_dns().as_secs_f64()));
         }
         if self.trial.trial.fault == HolderFault::Cut
-            && let Some(term) = self.terms(Side::Successor).next()
+            && let Some(term) = self.terms(Side::Successor).find(|term| term.last >= self.trial.began)
         {
             figures.push((Measure::Takeover, term.first.since(self.trial.began).as_secs_f64()));
         }
@@ -85,7 +85,7 @@ impl<'a> Observed<'a> {
         if self.trial.trial.fault == HolderFault::DeleteKey {
             let stops_in = match self.record.contest.program {
                 Program::PatroniConsul | Program::PatroniEtcd => PATRONI_ROUND,
-                Program::ConsulLock | Program::SpineLock => COMMAND_STOPS_IN,
+                Program::ConsulLock | Program::SpineLock | Program::Mixed => COMMAND_STOPS_IN,
                 Program::Rust | Program::Python => Duration::ZERO,
             };
             // The keys are deleted one after another, and no holder can know before its own is gone.
@@ -93,6 +93,12 @@ impl<'a> Observed<'a> {
             overlap = overlap.saturating_sub(self.overlap_within(self.trial.began, stopped));
         }
         Some(overlap).filter(|overlap| !overlap.is_zero())
+    }
+
+    /// Returns the fencing numbers of the first two successive terms in which the number doesn't rise.
+    pub(super) fn unordered_fences(&self) -> Option<[u64; 2]> {
+        let fences: Vec<u64> = self.record.terms.iter().filter_map(|term| term.fence).collect();
+        fences.array_windows().copied().find(|[earlier, later]| later <= earlier)
     }
 
     /// Returns whether the successor should have taken over during the fault, and hasn't.
@@ -130,6 +136,10 @@ impl<'a> Observed<'a> {
     }
 
     fn needless_demotions(&self) -> usize {
+        // These holders end their terms themselves.
+        if self.record.contest.program == Program::Mixed {
+            return 0;
+        }
         // The setup, and an upgrade in it, must demote nobody.
         let (early, later): (Vec<&Term>, Vec<&Term>) =
             self.record.terms.iter().partition(|term| self.is_followed(term));
@@ -156,9 +166,9 @@ impl<'a> Observed<'a> {
         let shared = |one: &Term, other: &Term| {
             one.last.min(other.last).min(to).since(one.first.max(other.first).max(from))
         };
-        let with_successor =
-            |one| self.terms(Side::Successor).map(|other| shared(one, other)).sum::<Duration>();
-        self.terms(Side::Incumbent).map(with_successor).sum()
+        let terms = &self.record.terms;
+        let with_earlier = |(index, one)| terms[..index].iter().map(move |other| shared(one, other));
+        terms.iter().enumerate().flat_map(with_earlier).sum()
     }
 
     fn two_in_dns(&self) -> Duration {
