@@ -38,6 +38,7 @@ use clap::Args;
 use futures::FutureExt;
 use rustix::process::Signal;
 use spine_client::proto;
+use spine_native::limits::WATCH_TOPICS_MAX;
 use tokio::{sync::watch, time::sleep};
 
 use self::{
@@ -211,6 +212,10 @@ impl Run {
         let mut names = BTreeSet::new();
         let problem = if let Some(variable) = self.variables.iter().find(|it| !names.insert(&it.name)) {
             format!("--env {} has two sources; give it one", variable.name)
+        } else if values::sources(self).count() > WATCH_TOPICS_MAX {
+            format!(
+                "at most {WATCH_TOPICS_MAX} keys and secrets can be followed; put several settings into one file"
+            )
         } else if self.upstreams.iter().any(|upstream| upstream.bind_port == u32::from(self.port)) {
             "an upstream needs another port than the program".to_owned()
         } else if self.validate.is_some() && !self.has_values() {

@@ -234,7 +234,7 @@ fn a_missing_value_or_right_is_an_error_before_the_program_starts() {
     let too_many =
         (0..65).fold("web".to_owned(), |line, number| format!("{line} --env A{number}=key:web/{number}"));
     for (options, code, text) in [
-        (too_many.as_str(), 4, "topics"),
+        (too_many.as_str(), 2, "at most 64 keys and secrets"),
         ("web --env A=key:web/none", 3, "there is no key \"web/none\""),
         ("web --env A=secret:web/none", 3, "there is no secret \"web/none\""),
         ("web --env A=key:other/conf", 4, "read key \"other/conf\""),

@@ -36,7 +36,10 @@ struct Scene {
 
 impl Scene {
     fn start() -> Self {
-        let (server, place) = (SpineProcess::dev(), tempfile::tempdir().unwrap());
+        // Nothing listens at the address that the holder learns, so the relay is its only way.
+        let advertised = spine_process::free_address().to_string();
+        let server = SpineProcess::dev_with(&["--governance", "open", "--advertise-grpc-addr", &advertised]);
+        let place = tempfile::tempdir().unwrap();
         let relay = Relay::start(server.grpc_addr()).unwrap();
         let holder = lock(&place, relay.address(), &[], HOLDER);
         wait::until_true("the workers run", PATIENCE, || {

@@ -11,7 +11,7 @@ const METHODS: &[&str] = &["read_to_end", "read_to_string", "read_line", "read_u
 /// Traits whose method `lines` reads lines of any length.
 const TRAITS: &[&str] = &["BufRead", "AsyncBufReadExt"];
 /// The shared reader, and a process that reads only the pipe from its own parent.
-const EXEMPT: &[&str] = &["node/file/src/lib.rs", "node/cli/src/lock/watchdog.rs"];
+const EXEMPT: &[&str] = &["node/file/src/lib.rs", "node/cli/src/watchdog.rs"];
 
 /// Reads without a bound, outside of tests.
 pub(crate) fn violations(source: &Source) -> Vec<String> {

@@ -182,7 +182,8 @@ pub(super) async fn follow(
     }
 }
 
-fn sources(run: &Run) -> impl Iterator<Item = &Source> {
+/// Sources, each of them once.
+pub(super) fn sources(run: &Run) -> impl Iterator<Item = &Source> {
     run.variables.iter().chain(&run.files).map(|binding| &binding.source).collect::<BTreeSet<_>>().into_iter()
 }
 
