@@ -90,9 +90,27 @@ impl Governance {
         resource: impl Into<String>,
         name: impl Into<Bytes>,
     ) -> Result<v1::ExplainResponse> {
-        let request =
-            v1::ExplainRequest { access: access.into(), resource: resource.into(), name: name.into() };
+        let (access, resource) = (access.into(), resource.into());
+        self.explain_with(v1::ExplainRequest { access, resource, name: name.into(), is_prefix: false }).await
+    }
+
+    /// Like [`explain`](Self::explain), also for all names with a prefix.
+    pub async fn explain_with(&self, request: v1::ExplainRequest) -> Result<v1::ExplainResponse> {
         self.0.pool.call(Kind::Read, request).await
+    }
+
+    /// Lists everybody who has an access, or can give it. Needs the right to read the governance tables.
+    pub async fn who_can(&self, question: v1::ExplainRequest) -> Result<Vec<v1::RightHolder>> {
+        let (mut request, mut all) =
+            (v1::WhoCanRequest { question: Some(question), from: String::new() }, Vec::new());
+        loop {
+            let page: v1::WhoCanResponse = self.0.pool.call(Kind::Read, request.clone()).await?;
+            all.extend(page.holders);
+            if page.next.is_empty() {
+                return Ok(all);
+            }
+            request.from = page.next;
+        }
     }
 
     /// Asks the same about a stored token, policy or role. Needs the right to read the governance tables.

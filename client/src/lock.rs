@@ -268,7 +268,7 @@ impl Leadership {
         let request = v1::ProclaimRequest {
             name: self.0.place.name().clone(),
             lease: self.lease().id().into(),
-            fence: self.0.fence,
+            fence: self.0.create_revision,
             value: value.into(),
         };
         let pool = self.0.place.pool();

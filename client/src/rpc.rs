@@ -141,6 +141,7 @@ methods! {
         begin_login(v1::BeginLoginRequest) -> v1::BeginLoginResponse;
         finish_login(v1::FinishLoginRequest) -> v1::FinishLoginResponse;
         explain_for(v1::ExplainForRequest) -> v1::ExplainForResponse;
+        who_can(v1::WhoCanRequest) -> v1::WhoCanResponse;
         governance_status(v1::GovernanceStatusRequest) -> v1::GovernanceStatusResponse;
         list_authorities(v1::ListAuthoritiesRequest) -> v1::ListAuthoritiesResponse;
         list_used_credentials(v1::ListUsedCredentialsRequest) -> v1::ListUsedCredentialsResponse;

@@ -27,8 +27,8 @@ const READ_AGAIN_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Holding {
     _key_watch: OwnedTask,
     pub(crate) place: QueuePlace,
-    /// Create revision of the place, by which requests name it.
-    pub(crate) fence: u64,
+    /// Identity of the place in requests, whose field for it is `fence`.
+    pub(crate) create_revision: u64,
     pub(crate) fencing_number: u64,
     /// Loss that the holder may have seen. It stays, even if the lease is renewed within its margin.
     loss: watch::Sender<Option<LeaseLost>>,
@@ -37,7 +37,7 @@ pub(crate) struct Holding {
 impl Holding {
     pub(super) fn new(place: QueuePlace, first: v1::Place) -> Self {
         let loss = watch::Sender::new(None);
-        let v1::Place { fence, fencing_number, .. } = first;
+        let v1::Place { fence: create_revision, fencing_number, .. } = first;
         let requests = place.requests.within(READ_WITHIN);
         let deleted = loss.clone();
         let key_watch = place.lease.status().background().spawn(async move {
@@ -46,7 +46,7 @@ impl Holding {
             }
             deleted.send_replace(Some(LeaseLost::Ended));
         });
-        Self { _key_watch: OwnedTask(key_watch), place, fence, fencing_number, loss }
+        Self { _key_watch: OwnedTask(key_watch), place, create_revision, fencing_number, loss }
     }
 
     pub(crate) fn is_lost(&self) -> Option<LeaseLost> {
@@ -79,7 +79,11 @@ impl Holding {
     pub(crate) fn held(&self) -> v1::HeldLock {
         let (name, lease) = (self.place.name().clone(), self.place.lease().id().into());
         v1::HeldLock {
-            lock: Some(v1::held_lock::Lock::Place(v1::HeldPlace { name, lease, fence: self.fence })),
+            lock: Some(v1::held_lock::Lock::Place(v1::HeldPlace {
+                name,
+                lease,
+                fence: self.create_revision,
+            })),
         }
     }
 

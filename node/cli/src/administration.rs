@@ -8,6 +8,7 @@ mod intention;
 mod maint;
 mod objects;
 mod rights;
+mod who_can;
 
 use clap::Subcommand;
 

@@ -115,7 +115,7 @@ struct HeldGrant {
 impl Grant {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         match self.command {
-            Command::Issue(issue) => issue.run(streams),
+            Command::Issue(issue) => issue.run(streams).await,
             Command::Narrow(narrow) => narrow.run(streams),
             Command::Inspect(inspect) => inspect.run(streams),
             Command::Explain(explain) => explain.run(streams).await,
@@ -126,18 +126,21 @@ impl Grant {
 }
 
 impl Issue {
-    fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let rules = self.rights.rules()?;
-        if rules.is_none() {
+    async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let Some(rules) = self.rights.rules()? else {
             return Err(Failure::Usage("a grant needs a right, such as --write service:photo".to_owned()));
-        }
+        };
         let file = self.authority.map_or_else(|| signing_key(self.context.as_deref()), Ok)?;
         let key = SigningKey::read(&file).map_err(governance::failed)?;
+        let context = Context::find(self.context.as_deref()).ok().flatten();
+        if let Some(context) = context.filter(|context| context.signing_key() == Some(file)) {
+            online::check_operators_rights(&context, &rules).await?;
+        }
         let now = OsClock.wall();
         let grant = NewGrant {
             subject: self.subject,
             issued: now,
-            restrictions: self.conditions.restrictions(rules, Some(self.ttl), now),
+            restrictions: self.conditions.restrictions(Some(rules), Some(self.ttl), now),
         };
         let token = spine_grant::issue(&grant, &key).map_err(failed)?;
         hand_over(streams, &token, self.out.as_deref())

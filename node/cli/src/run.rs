@@ -200,7 +200,7 @@ impl Run {
             }
             ended
         };
-        let ended = supervising.await;
+        let ended = Box::pin(supervising).await;
         drop(files);
         listing.leave().await;
         program.dismiss_watchdog();

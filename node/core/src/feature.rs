@@ -27,6 +27,8 @@ pub enum Feature {
     ConsulLocksWaitForQueues,
     /// Consul's sessions can also be used with the rights of leases, without the right `session`.
     SessionsHaveRightsOfLeases,
+    /// Whoever has the key of an authority may revoke its grants.
+    SignersRevokeGrants,
 }
 
 impl Feature {
@@ -45,7 +47,8 @@ impl Feature {
             | Self::InferredHeartbeats
             | Self::LostAddressesOutlastRegistrations
             | Self::ConsulLocksWaitForQueues
-            | Self::SessionsHaveRightsOfLeases => 11,
+            | Self::SessionsHaveRightsOfLeases
+            | Self::SignersRevokeGrants => 11,
         }
     }
 }

@@ -215,6 +215,8 @@ pub const AUTHORITY_CHAIN_MAX: usize = bound(8, 3);
 pub const GRANT_BLOCKS_MAX: usize = bound(16, 2);
 /// Greatest number of revocations of grants.
 pub const REVOCATIONS_MAX: usize = bound(1_000_000, 3);
+/// Greatest number of them that the signer of one authority makes. The rest stays free for administrators.
+pub const SIGNER_REVOCATIONS_MAX: usize = 1_000;
 /// Greatest number of revocations and tokens that one entry forgets after they have expired.
 pub const FORGOTTEN_MAX: usize = bound(1_000, 2);
 /// Default of the number of audit records that are kept.

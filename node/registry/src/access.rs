@@ -14,6 +14,7 @@ mod principals;
 mod reading;
 mod screening;
 mod used;
+mod who_can;
 
 use std::{
     fmt,
@@ -39,6 +40,7 @@ pub use self::{
     precheck::{Demand, precheck},
     reading::RightsId,
     used::UsedCredential,
+    who_can::RightHolder,
 };
 use self::{
     future_refusals::FutureRefusals,
@@ -361,7 +363,15 @@ impl AccessControl {
         if let Write::Command(command) = write
             && guards_governance(governance)
         {
-            self.guard_governance(state, sender, &needs(command, state))?;
+            let needs = if let Command::Governance(_) = command {
+                // The signer of a grant needs no right to revoke it.
+                let holder = self.holders.find(state, sender);
+                let principal = principal(&holder);
+                Needs::of(&sender.author(principal), principal.ok(), state).command(command)
+            } else {
+                needs(command, state)
+            };
+            self.guard_governance(state, sender, &needs)?;
         }
         let is_open = authorizer.settings.mode == Mode::Open;
         if is_open && sender.credential.is_none() {

@@ -10,6 +10,7 @@ mod effects;
 mod foreign_flags;
 mod founding;
 mod help;
+mod holders_of_rights;
 mod host;
 mod large;
 mod open_files;

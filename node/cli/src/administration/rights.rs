@@ -69,20 +69,27 @@ impl Report for Identity {
     }
 }
 
-/// Say whether a credential allows an access, and by which rule.
+/// Say whether a credential allows an access, and by which rule. Or list all who have it.
 #[derive(Args, Debug)]
+#[command(
+    override_usage = "spine can [OPTIONS] <WHO> <ACCESS> <RESOURCE> [NAME]\n       spine can [OPTIONS] --who <ACCESS> <RESOURCE> [NAME]"
+)]
 pub struct Can {
     /// me, anonymous, policy:NAME, role:NAME, the accessor ID of a token, or a credential: a token's secret, a
     /// grant or a JWT. @FILE or - reads it, so that it isn't in the list of processes
-    who: GrantToken,
+    #[arg(required_unless_present = "everybody")]
+    who: Option<GrantToken>,
     /// Access
-    #[arg(value_parser = ["read", "list", "write"])]
-    access: String,
+    #[arg(value_parser = ACCESSES, required_unless_present = "everybody")]
+    access: Option<String>,
     /// Kind of item
-    #[arg(value_parser = resource_parser())]
-    resource: String,
+    #[arg(value_parser = resource_parser(), required_unless_present = "everybody")]
+    resource: Option<String>,
     /// Name of the item. Leave it out for a resource without names, such as operator
     name: Option<String>,
+    /// List all who have this access, or can give it. A name that ends in / or * is a prefix
+    #[arg(long = "who", num_args = 2..=3, value_names = ["ACCESS", "RESOURCE", "NAME"], conflicts_with_all = ["who", "by_rules"])]
+    everybody: Option<Vec<String>>,
     /// Answer by the rules alone, as the mode all does, whatever the present mode allows
     #[arg(long)]
     by_rules: bool,
@@ -91,6 +98,8 @@ pub struct Can {
     #[command(flatten)]
     printing: Printing,
 }
+
+const ACCESSES: [&str; 3] = ["read", "list", "write"];
 
 /// Also takes `acl`, which is the word of policies for the resource `governance`.
 fn resource_parser() -> impl TypedValueParser<Value = String> {
@@ -113,13 +122,21 @@ struct Decision {
 
 impl Can {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let resource = Resource::parse(&self.resource).expect("clap has checked it");
-        let access = Access::parse(&self.access).expect("clap has checked it");
-        if resource.has_names() && self.name.is_none() {
-            return Err(Failure::Usage(format!("name the {} after its kind", self.resource)));
+        let (question, access, resource) = self.question()?;
+        if self.everybody.is_some() {
+            return super::who_can::run(
+                question,
+                access,
+                resource,
+                &self.connection,
+                self.printing.output,
+                streams,
+            )
+            .await;
         }
         let client = self.connection.client(streams).await?;
-        let v1::ExplainForResponse { decision, policies } = self.ask(&client, streams).await?;
+        let v1::ExplainForResponse { decision, policies } =
+            self.ask(&client, question.clone(), streams).await?;
         let missing = || Failure::NotFound("there is no such token, policy or role".to_owned());
         let v1::ExplainResponse { allowed, code, explanation, rule } = decision.ok_or_else(missing)?;
         let mut decision = Decision { allowed, code, reason: explanation, rule, policies };
@@ -134,7 +151,7 @@ impl Can {
                 decision.reason = format!("{waiver}; otherwise {}", decision.reason);
             } else if status.public_discovery()
                 && !decision.rule.starts_with(Access::Deny.as_str())
-                && self.is_public(&client, access, resource).await
+                && is_public(&client, question, access, resource).await
             {
                 decision.allowed = true;
                 decision.reason = format!("public discovery shows this; otherwise {}", decision.reason);
@@ -144,34 +161,42 @@ impl Can {
         verdict(decision.allowed)
     }
 
-    /// True if public discovery allows the access, and no rule of the anonymous token hides the name.
-    async fn is_public(&self, client: &Client, access: Access, resource: Resource) -> bool {
-        let (name, none) = (self.name.as_deref().unwrap_or_default(), RuleSet::default());
-        if !(PublicDiscovery { anonymous: &none, own: None }).meets(&Need::named(access, resource, name)) {
-            return false;
+    fn question(&self) -> Result<(v1::ExplainRequest, Access, Resource), Failure> {
+        let given = [&self.access, &self.resource, &self.name].into_iter().flatten();
+        let mut words = self.everybody.iter().flatten().chain(given).map(String::as_str);
+        let access = words.next().filter(|word| ACCESSES.contains(word)).and_then(Access::parse);
+        let access = access.ok_or_else(|| Failure::Usage("the access is read, list or write".into()))?;
+        let resource = words.next().and_then(Resource::parse).ok_or_else(|| {
+            Failure::Usage(format!(
+                "the resource is one of {}",
+                Resource::ALL.map(Resource::as_str).join(", ")
+            ))
+        })?;
+        let name = words.next();
+        if resource.has_names() && name.is_none() {
+            return Err(Failure::Usage(format!("name the {} after its kind", resource.as_str())));
         }
+        let name = name.unwrap_or_default();
+        let is_prefix = self.everybody.is_some() && name.ends_with(['/', '*']);
+        let name = name.strip_suffix('*').filter(|_| is_prefix).unwrap_or(name).to_owned().into();
         let question = v1::ExplainRequest {
-            access: self.access.clone(),
-            resource: self.resource.clone(),
-            name: name.to_owned().into(),
+            access: access.as_str().into(),
+            resource: resource.as_str().into(),
+            name,
+            is_prefix,
         };
-        let holder = Some(Holder::Token(ANONYMOUS.to_owned()));
-        let answer =
-            client.governance.explain_for(v1::ExplainForRequest { holder, question: Some(question) }).await;
-        // Only those who may read the tokens learn of that rule.
-        let rule = answer.ok().and_then(|answer| answer.decision).unwrap_or_default().rule;
-        !rule.starts_with(Access::Deny.as_str())
+        Ok((question, access, resource))
     }
 
     /// Asks what the rules of the credential say, whatever the mode is.
     async fn ask(
         &self,
         client: &Client,
+        question: v1::ExplainRequest,
         streams: &mut Streams<'_>,
     ) -> Result<v1::ExplainForResponse, Failure> {
-        let who = text_or_file(self.who.as_str().to_owned(), streams)?;
+        let who = text_or_file(self.who.as_ref().map_or_default(|who| who.as_str().to_owned()), streams)?;
         let who = who.trim();
-        let name = self.name.clone().unwrap_or_default();
         let of_sender = |decision| v1::ExplainForResponse { decision: Some(decision), policies: Vec::new() };
         let holder = match who.split_once(':') {
             Some(("policy", name)) => Holder::Policy(name.to_owned()),
@@ -179,11 +204,11 @@ impl Can {
             _ if who.is_empty() => return Err(Failure::Usage("the credential is empty".to_owned())),
             _ if who == "anonymous" => Holder::Token(ANONYMOUS.to_owned()),
             _ if who == "me" => {
-                return Ok(of_sender(client.governance.explain(&self.access, &self.resource, name).await?));
+                return Ok(of_sender(client.governance.explain_with(question).await?));
             }
             _ => {
                 let holder = self.connection.clone().with_token(who).client(streams).await?;
-                let decision = holder.governance.explain(&self.access, &self.resource, name.clone()).await?;
+                let decision = holder.governance.explain_with(question.clone()).await?;
                 // A secret and an accessor ID look alike, and asking about a secret needs no right.
                 if decision.code != "unknown_credential" {
                     return Ok(of_sender(decision));
@@ -194,18 +219,43 @@ impl Can {
                 Holder::Token(who.to_owned())
             }
         };
-        let question = v1::ExplainRequest {
-            access: self.access.clone(),
-            resource: self.resource.clone(),
-            name: name.into(),
-        };
         let request = v1::ExplainForRequest { holder: Some(holder), question: Some(question) };
         Ok(client.governance.explain_for(request).await?)
     }
 }
 
+/// True if public discovery allows the access, and no rule of the anonymous token hides the name.
+pub(super) async fn is_public(
+    client: &Client,
+    question: v1::ExplainRequest,
+    access: Access,
+    resource: Resource,
+) -> bool {
+    let none = RuleSet::default();
+    let need = Need::one(access, resource, question.name.clone());
+    // Below the public folder, a prefix has some public keys.
+    let below = Need::one(access, resource, [&question.name[..], b"x"].concat());
+    if !(PublicDiscovery { anonymous: &none, own: None }).meets(if question.is_prefix {
+        &below
+    } else {
+        &need
+    }) {
+        return false;
+    }
+    let holder = Some(Holder::Token(ANONYMOUS.to_owned()));
+    let answer =
+        client.governance.explain_for(v1::ExplainForRequest { holder, question: Some(question) }).await;
+    // Only those who may read the tokens learn of that rule.
+    let rule = answer.ok().and_then(|answer| answer.decision).unwrap_or_default().rule;
+    !rule.starts_with(Access::Deny.as_str())
+}
+
 /// Reason why the cluster allows an access without asking the rules, if it does.
-fn waiver(status: &v1::GovernanceStatusResponse, access: Access, resource: Resource) -> Option<&'static str> {
+pub(super) fn waiver(
+    status: &v1::GovernanceStatusResponse,
+    access: Access,
+    resource: Resource,
+) -> Option<&'static str> {
     match status.mode() {
         v1::GovernanceMode::Open => Some("the mode open needs no rights"),
         v1::GovernanceMode::Writes if !Mode::Writes.governs(access, resource) => {

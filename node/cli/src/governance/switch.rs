@@ -197,8 +197,12 @@ async fn mesh_calls(client: &Client) -> Result<Vec<String>, Error> {
 async fn discovery(client: &Client) -> Result<Vec<String>, Error> {
     let mut lines = Vec::new();
     let may_read = async |resource: &str| {
-        let question =
-            v1::ExplainRequest { access: "read".into(), resource: resource.into(), name: "any".into() };
+        let question = v1::ExplainRequest {
+            access: "read".into(),
+            resource: resource.into(),
+            name: "any".into(),
+            is_prefix: false,
+        };
         let holder = Some(v1::explain_for_request::Holder::Token(ANONYMOUS.to_owned()));
         let answer =
             client.governance.explain_for(v1::ExplainForRequest { holder, question: Some(question) }).await;

@@ -1,9 +1,15 @@
 //! `spine grant explain`, `spine grant list` and `spine grant revoke`, which ask the cluster.
 
+use std::{path::PathBuf, time::Duration};
+
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use spine_core::WallTime;
-use spine_grant::{Contents, GrantToken, PublicKey};
+use spine_client::{Client, Context, proto as v1};
+use spine_core::{
+    GrantRevocation, WallTime,
+    access::{Access as RuleAccess, Authority, NamePattern, Need, Resource, Rule, RuleSet},
+};
+use spine_grant::{Contents, GrantToken, NewGrant, PublicKey, Restrictions, SigningKey};
 use spine_replica::world::clock::{Clock, OsClock};
 
 use super::{HeldGrant, unreadable};
@@ -12,9 +18,15 @@ use crate::{
     effects::{Consent, Planned},
     exit::Failure,
     facts::{Fact, Report, print_report},
+    governance,
     print::{self, Row},
     used_credentials::{UsedCredentials, is_id, short_id},
 };
+
+/// Time for a server to say whether the signer has a right.
+const ASK_WITHIN: Duration = Duration::from_secs(2);
+/// Lifetime of the grant by which a signer proves that it has its key.
+const PROOF_LASTS_MS: u64 = 60_000;
 
 /// Options of `spine grant explain`.
 #[derive(Args, Debug)]
@@ -59,6 +71,9 @@ pub(super) struct List {
 pub(super) struct Revoke {
     #[command(flatten)]
     held: HeldGrant,
+    /// File with the key that has signed the grant. Its holder needs no further right [default: that of the context]
+    #[arg(long, env = "SPINE_AUTHORITY", value_name = "KEYFILE")]
+    authority: Option<PathBuf>,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -153,6 +168,20 @@ impl Revoke {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let held = self.held.read(streams)?;
         let client = self.connection.client(streams).await?;
+        let key_file = self.authority.or_else(|| self.connection.context().ok()??.signing_key());
+        let is_administrator = async || {
+            let decision = client.governance.explain("write", "governance", "").await;
+            decision.is_ok_and(|decision| decision.allowed)
+        };
+        if let Some(file) = key_file
+            && !is_id(held.as_str())
+            && !is_administrator().await
+        {
+            let key = SigningKey::read(&file).map_err(governance::failed)?;
+            if let Ok(contents) = Contents::read_signed(held.as_str(), key.public()) {
+                return revoke_as_signer(&contents, &key, self.connection, streams).await;
+            }
+        }
         let (id, expires) = if is_id(held.as_str()) {
             // A whole ID needs no list.
             let used = UsedCredentials::read(&self.connection, &client).await.unwrap_or_default();
@@ -163,25 +192,47 @@ impl Revoke {
         } else {
             signed_block(&client, held.as_str()).await?
         };
-        let planned = Planned::RevokeGrants(spine_client::proto::RevokeGrantsRequest {
-            ids: vec![id.clone()],
-            expires_ms: expires,
-        });
+        let planned =
+            Planned::RevokeGrants(v1::RevokeGrantsRequest { ids: vec![id.clone()], expires_ms: expires });
         self.consent.ask(&client, streams, [planned]).await?;
         let index = client.governance.revoke_grant(id.clone(), expires).await?;
-        Ok(writeln!(
-            streams.out,
-            "revoked at index {index}: {}, with all grants narrowed from it",
-            hex::encode(id)
-        )?)
+        report_revocation(streams, index, &id)
     }
 }
 
+fn report_revocation(streams: &mut Streams<'_>, index: u64, id: &[u8]) -> Result<(), Failure> {
+    Ok(writeln!(
+        streams.out,
+        "revoked at index {index}: {}, with all grants narrowed from it",
+        hex::encode(id)
+    )?)
+}
+
+/// Revokes a grant with the key that has signed it. The credential for that is a new grant without any right.
+async fn revoke_as_signer(
+    contents: &Contents,
+    key: &SigningKey,
+    connection: Connection,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let nothing = Rule { resource: Resource::Key, names: NamePattern::ALL, access: RuleAccess::Deny };
+    let issued = OsClock.wall();
+    let restrictions = Restrictions {
+        rules: Some(RuleSet::new([nothing]).expect("one rule is within the limits")),
+        not_before: Some(issued),
+        expires: Some(WallTime(issued.0 + PROOF_LASTS_MS)),
+        ..Restrictions::default()
+    };
+    let proof =
+        spine_grant::issue(&NewGrant { subject: Authority::REVOKER.into(), issued, restrictions }, key);
+    let client = connection.with_token(proof.map_err(super::failed)?.as_str()).client(streams).await?;
+    let id = &contents.blocks.last().expect("a grant has a block").id;
+    let own_id = GrantRevocation::signers_id(&key.public().to_bytes(), id);
+    report_revocation(streams, client.governance.revoke_grant(own_id, Some(contents.expires().0)).await?, id)
+}
+
 /// ID of a grant's last block, and its expiry.
-async fn signed_block(
-    client: &spine_client::Client,
-    grant: &str,
-) -> Result<(bytes::Bytes, Option<u64>), Failure> {
+async fn signed_block(client: &Client, grant: &str) -> Result<(bytes::Bytes, Option<u64>), Failure> {
     let contents = Contents::read(grant).map_err(unreadable)?;
     // The expiry of a grant that somebody has changed could end its revocation too early.
     let authorities = client.governance.authorities().await?;
@@ -193,4 +244,35 @@ async fn signed_block(
         ));
     }
     Ok((contents.blocks.last().expect("a grant has a block").id.clone(), Some(contents.expires().0)))
+}
+
+/// Refuses rules that exceed the rights of a context's operator. The cluster would leave the rest out of the grant
+/// without a word. Nothing is checked if no server answers.
+pub(super) async fn check_operators_rights(context: &Context, rules: &RuleSet) -> Result<(), Failure> {
+    let connect = || {
+        let builder = Client::builder(context.addresses()).deadline(ASK_WITHIN).wait_for_server(false);
+        builder.tls_files(&context.tls_files()).ok()?.token_file(context.token_file()?).build().ok()
+    };
+    let Some(client) = connect() else { return Ok(()) };
+    for rule in rules.rules().iter().filter(|rule| rule.access != RuleAccess::Deny) {
+        let (name, is_prefix) = match &rule.names {
+            NamePattern::Exact(name) => (name, false),
+            // Its exceptions may be just those of the operator.
+            NamePattern::Prefix(prefix) => {
+                let need = Need { resource: rule.resource, names: rule.names.clone(), access: rule.access };
+                (prefix, rules.evaluate(&need).allowed)
+            }
+            NamePattern::Range(_) => continue,
+        };
+        let (access, resource) = (rule.access.as_str().into(), rule.resource.as_str().into());
+        let question = v1::ExplainRequest { access, resource, name: name.clone(), is_prefix };
+        let Ok(decision) = client.governance.explain_with(question).await else { break };
+        if !decision.allowed {
+            return Err(Failure::GuardFailed(format!(
+                "you don't have the right {rule}, so your grant wouldn't either: {}; spine whoami lists yours",
+                decision.explanation
+            )));
+        }
+    }
+    Ok(())
 }

@@ -355,7 +355,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         self.log.note(format_args!("going back to the values of index {}", former.index().0));
         // A program that the new values have wedged may not reload.
         for may_reload in [true, false] {
-            let is_restart = self.reload_signal(&former).filter(|_| may_reload).is_none();
+            let is_restart = !may_reload || self.reload_signal(&former).is_none();
             let verdict = match self.files.stage(&former) {
                 Ok(_) => self.load(&former, may_reload, checker).await?,
                 Err(problem) => Err(problem),

@@ -136,7 +136,7 @@ pub(super) async fn first(run: &Run, client: &Client, log: &Log<'_>) -> Result<V
             Err(error) if !error.is_transient() => return Err(error.into()),
             Err(_) if has_told => {}
             Err(error) => {
-                log.note(format_args!("waiting for a server, to read the program's values: {error}"))
+                log.note(format_args!("waiting for a server, to read the program's values: {error}"));
             }
         }
         has_told = true;

@@ -11,6 +11,7 @@ mod import;
 mod logins;
 mod people;
 mod root;
+mod signers;
 mod tokens;
 mod update;
 mod users;
@@ -136,6 +137,11 @@ impl Governance {
     /// Governance revision: the index of the last change.
     pub fn revision(&self) -> Index {
         self.revision
+    }
+
+    /// Identities and invitations.
+    pub fn identities(&self) -> &Identities {
+        &self.identities
     }
 
     /// Settings of the authorizer.

@@ -21,6 +21,7 @@ use crate::{
         ReadKeys, Renewal, RequestId, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
     },
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
+    feature::Feature,
     id::{Key, LeaseId},
     kv::KeyRange,
     mirror::MirrorUpdate,
@@ -159,6 +160,7 @@ impl<'a> Needs<'a> {
             // secret of a login may end it.
             Command::Governance(update)
                 if matches!(update.change, GovernanceChange::Bootstrap(_) | GovernanceChange::LogOut(_)) => {}
+            Command::Governance(update) if self.is_by_signer(&update.change) => {}
             // A snapshot has keys of everybody.
             Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
                 self.add(Need::unnamed(Access::Write, Resource::Governance));
@@ -212,6 +214,15 @@ impl<'a> Needs<'a> {
             Renewal::HostTiming { lease, .. } => self.add_node(Access::Write, &lease.node),
         }
         self.found
+    }
+
+    /// True for a revocation of grants that the author has signed.
+    fn is_by_signer(&self, change: &GovernanceChange) -> bool {
+        let (GovernanceChange::RevokeGrants(revocation), Some(author)) = (change, self.author) else {
+            return false;
+        };
+        self.state.has(Feature::SignersRevokeGrants)
+            && self.state.governance().is_by_signer(revocation, author)
     }
 
     /// Adds a need, unless it repeats the one before.

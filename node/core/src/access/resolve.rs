@@ -168,7 +168,7 @@ impl Governance {
             return Err(Reason::Malformed);
         };
         let chain = self.signing_chain(authority, &signed.id)?;
-        if blocks.iter().any(|block| self.is_revoked(&block.id)) {
+        if blocks.iter().any(|block| self.is_block_revoked(Some(authority), &block.id)) {
             return Err(Reason::Revoked);
         }
         if *issued < self.settings().content.grants_accepted_from {

@@ -93,6 +93,11 @@ impl RuleSet {
         self.deciders(need).any(|rule| rule.access.allows(need.access))
     }
 
+    /// First rule that allows the access to one of the needed names.
+    pub fn first_allowing(&self, need: &Need) -> Option<&Rule> {
+        self.deciders(need).find(|rule| rule.allows(need.access))
+    }
+
     /// True if a rule `deny` decides about one of the needed names.
     pub(super) fn denies_any(&self, need: &Need) -> bool {
         self.deciders(need).any(|rule| rule.access == Access::Deny)

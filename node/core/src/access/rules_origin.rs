@@ -26,7 +26,7 @@ pub struct RulesOrigin {
 
 impl Governance {
     /// Origin of a token's rules. Removed policies and roles have none.
-    pub(super) fn origin_of_token(&self, token: &Token, datacenter: &str) -> RulesOrigin {
+    pub fn origin_of_token(&self, token: &Token, datacenter: &str) -> RulesOrigin {
         let is_here = |datacenters: &[Arc<str>]| {
             datacenters.is_empty() || datacenters.iter().any(|name| **name == *datacenter)
         };

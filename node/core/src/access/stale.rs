@@ -98,7 +98,7 @@ impl Governance {
             changed = changed.max(match id {
                 CredentialId::Token(accessor) => self.token_changed(accessor)?,
                 CredentialId::User(name) => self.user_changed(name)?,
-                CredentialId::Grant(id) if self.is_revoked(id) => return None,
+                CredentialId::Grant(id) if self.is_block_revoked(authority, id) => return None,
                 CredentialId::Grant(_) => Index(0),
                 CredentialId::Identity { method, .. } => self.identity_changed(method)?,
             });

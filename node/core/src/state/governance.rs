@@ -95,6 +95,10 @@ impl State {
         }
         let (done, changed) =
             next.update(w.index, self.with_creator(update, author).as_ref().unwrap_or(update))?;
+        if matches!(&update.change, GovernanceChange::RevokeGrants(revocation) if revocation.has_signers_id())
+        {
+            next.check_signers_room(author)?;
+        }
         // Whoever could find services before still can.
         if matches!(update.change, GovernanceChange::Auth(AuthChange::Enable))
             && self.has(Feature::PublicDiscovery)

@@ -23,6 +23,7 @@ mod restore;
 mod restore_steps;
 mod revocation;
 mod scripts;
+mod signers;
 mod timeline;
 mod timing_model;
 mod work;

@@ -58,7 +58,7 @@ fn declared(service: &str, method: &str) -> Option<CallClass> {
         Events { READ: ListEvents; KEY_WRITE: FireEvent }
         Feed { READ: Follow }
         Governance {
-            READ: GovernanceStatus ListAuthorities ListUsedCredentials Explain ExplainFor MayCall WhoAmI;
+            READ: GovernanceStatus ListAuthorities ListUsedCredentials Explain ExplainFor WhoCan MayCall WhoAmI;
             WRITE: SetGovernanceMode SetAuthority RevokeAuthority RevokeGrants RefuseGrantsBefore Login
                 BeginLogin FinishLogin Logout CreateFirstToken
         }

@@ -8,7 +8,7 @@ mod settings;
 use spine_core::{
     Command, GovernanceChange, GovernanceDone, GovernanceStatus, GovernanceTables, GovernanceUpdate,
     GrantRevocation, Guard, Index, MayCall, Outcome, Ttl, WallTime,
-    access::{AccessSettings, Authority, GovernanceRow, Mode},
+    access::{AccessSettings, Authority, Governance as GovernanceState, Mode},
 };
 use spine_grant::PublicKey;
 use spine_proto::v1::{self, governance_server::Governance};
@@ -93,7 +93,7 @@ impl Governance for Api {
         let (cx, _) = self.open(request);
         let view = self.registry.consistent_view(&cx).await?;
         let tables = view.ask(&GovernanceTables)?.value;
-        let authorities = tables.authorities().iter().map(|(_, row)| encoded(row));
+        let authorities = tables.authorities().iter().map(|(_, row)| encoded(&tables, &row.content));
         Ok(Response::new(v1::ListAuthoritiesResponse { authorities: authorities.collect() }))
     }
 
@@ -150,6 +150,14 @@ impl Governance for Api {
     ) -> Result<Response<v1::ExplainForResponse>, Status> {
         let (cx, request) = self.open(request);
         Ok(Response::new(self.explain_stored(&cx, request).await?))
+    }
+
+    async fn who_can(
+        &self,
+        request: Request<v1::WhoCanRequest>,
+    ) -> Result<Response<v1::WhoCanResponse>, Status> {
+        let (cx, request) = self.open(request);
+        Ok(Response::new(self.list_holders(&cx, request).await?))
     }
 
     async fn may_call(
@@ -234,9 +242,9 @@ fn authority(request: v1::SetAuthorityRequest) -> Result<Authority, Error> {
     Ok(authority)
 }
 
-fn encoded(row: &GovernanceRow<Authority>) -> v1::Authority {
-    let authority = &row.content;
-    let ceiling = authority.ceiling.rules().iter();
+fn encoded(tables: &GovernanceState, authority: &Authority) -> v1::Authority {
+    let widest = tables.widest_grant(&authority.name);
+    let ceiling = widest.iter().flat_map(|principal| principal.rules.rules());
     v1::Authority {
         name: authority.name.to_string(),
         public_key: authority.key.clone(),

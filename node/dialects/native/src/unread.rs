@@ -165,7 +165,7 @@ fn demand(path: &str) -> Demand {
         )
         | ("Audit", "KeepAuditRecords")
         | ("Admin", "SaveSnapshot") => right(Access::Write, Resource::Governance),
-        ("Governance", "ListAuthorities" | "ExplainFor") | ("Audit", _) => {
+        ("Governance", "ListAuthorities" | "ExplainFor" | "WhoCan") | ("Audit", _) => {
             right(Access::Read, Resource::Governance)
         }
         ("Members", "RemoveMember" | "Leave" | "TransferLeadership")

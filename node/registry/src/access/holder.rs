@@ -10,7 +10,7 @@ use std::{
 
 use spine_core::{
     State,
-    access::{Principal, Reason, StoredCredential},
+    access::{Access, Principal, Reason, StoredCredential},
 };
 use spine_grant::{Contents, Grant, GrantCache};
 
@@ -87,7 +87,10 @@ impl Holders {
                         Contents::read(text).ok().and_then(|it| it.blocks.first()?.restrictions.expires),
                     )
                 };
-                self.used.record(&grant.principal, sender.peer, (self.wall)(), life);
+                // A signer's proof has no right, and is meant to expire.
+                if grant.principal.rules.rules().iter().any(|rule| rule.access != Access::Deny) {
+                    self.used.record(&grant.principal, sender.peer, (self.wall)(), life);
+                }
                 Ok(Holder { principal: grant.principal.clone(), grant: Some(grant) })
             }
             Ok(principal) if principal.expires.is_some() => {

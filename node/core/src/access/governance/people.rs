@@ -83,7 +83,7 @@ impl Governance {
     pub fn accepts(&self, id: &CredentialId, authority: Option<&Arc<str>>) -> bool {
         match (id, authority) {
             (CredentialId::Grant(id), Some(authority)) => {
-                !self.is_revoked(id) && self.signing_chain(authority, id).is_ok()
+                !self.is_block_revoked(Some(authority), id) && self.signing_chain(authority, id).is_ok()
             }
             _ => self.credentials_changed(std::slice::from_ref(id), None).is_some(),
         }

@@ -16,10 +16,11 @@ use spine_registry::{
     access::{UsedCredential, hash_secret},
     read::Read,
     registry::{Context, Credential, Error},
+    workers::Effort,
 };
 
 use super::rules;
-use crate::{Api, decode::invalid};
+use crate::{Api, decode::invalid, page};
 
 impl Api {
     /// Decides about an access of a stored token, policy or role.
@@ -52,6 +53,36 @@ impl Api {
             policies: policies.map(|row| row.content.name.to_string()).collect(),
             decision: Some(explanation(&decision)),
         })
+    }
+
+    /// Lists a page of those who have an access, or can give it.
+    pub(super) async fn list_holders(
+        &self,
+        cx: &Context,
+        request: v1::WhoCanRequest,
+    ) -> Result<v1::WhoCanResponse, Error> {
+        let Some(question) = request.question else { return invalid("name an access") };
+        let (need, view) = (rules::need(question)?, self.registry.consistent_view(cx).await?);
+        let (tables, registry) = (view.ask(&GovernanceTables)?.value, self.registry.clone());
+        let list = move || {
+            let datacenter = registry.status().datacenter;
+            let holders = registry.access().who_can(&tables, &datacenter, &need, &request.from);
+            let mut next = String::new();
+            let rows = holders.map(|holder| {
+                next = holder.position;
+                v1::RightHolder {
+                    kind: holder.kind.to_owned(),
+                    id: holder.id.to_string(),
+                    name: holder.name.to_string(),
+                    rule: holder.rule.map_or_default(|rule| rule.to_string()),
+                    has_all: holder.has_all,
+                    can_give: holder.can_give,
+                }
+            });
+            let (holders, more) = page::cut(rows, page::limit(0));
+            v1::WhoCanResponse { holders, next: if more { next } else { String::new() } }
+        };
+        self.workers().try_make(&view.client(), Effort::Costly, list).await
     }
 
     /// Describes the credential of a request. It tells nothing about other credentials.

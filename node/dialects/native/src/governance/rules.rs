@@ -28,6 +28,14 @@ pub(super) fn need(wire: v1::ExplainRequest) -> Decoded<Need> {
         Some(Access::Deny | Access::WriteOnly) | None => return invalid("the access is read, list or write"),
     };
     let resource = resource(&wire.resource, &wire.name)?;
+    if wire.is_prefix && resource.has_names() {
+        let prefix = NamePattern::Prefix(wire.name);
+        return Ok(Need {
+            resource,
+            names: if resource.ignores_case() { prefix.folded() } else { prefix },
+            access,
+        });
+    }
     Ok(Need::one(access, resource, wire.name))
 }
 

@@ -49,7 +49,9 @@ fn add_authorities(page: &mut Page, visit: &Visit, tables: &Governance) {
             } else {
                 text(authority.longest_lifetime)
             },
-            first_tags(authority.ceiling.rules()),
+            first_tags(
+                tables.widest_grant(&authority.name).as_ref().map_or(&[][..], |widest| widest.rules.rules())
+            ),
         ]
     });
 }
