@@ -11,7 +11,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use spine_client::Context;
-use spine_core::access::Reason;
+use spine_core::access::{Authority, Reason};
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_grant::{Contents, GrantToken, IssueError, NewGrant, PublicKey, SigningKey};
 use spine_replica::world::clock::{Clock, OsClock};
@@ -102,7 +102,7 @@ struct Inspect {
 }
 
 /// Grant that a command reads.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 struct HeldGrant {
     /// The grant; - reads it from the standard input, so that it isn't in the list of processes
     #[arg(required_unless_present = "file")]
@@ -130,6 +130,9 @@ impl Issue {
         let Some(rules) = self.rights.rules()? else {
             return Err(Failure::Usage("a grant needs a right, such as --write service:photo".to_owned()));
         };
+        if self.subject == Authority::REVOKER {
+            return Err(Failure::Usage(format!("the subject {} is reserved; choose another", self.subject)));
+        }
         let file = self.authority.map_or_else(|| signing_key(self.context.as_deref()), Ok)?;
         let key = SigningKey::read(&file).map_err(governance::failed)?;
         let context = Context::find(self.context.as_deref()).ok().flatten();

@@ -99,6 +99,8 @@ pub struct Can {
     printing: Printing,
 }
 
+/// Key that public discovery shows.
+const PUBLIC_KEY: &[u8] = b"services/x";
 const ACCESSES: [&str; 3] = ["read", "list", "write"];
 
 /// Also takes `acl`, which is the word of policies for the resource `governance`.
@@ -232,14 +234,12 @@ pub(super) async fn is_public(
     resource: Resource,
 ) -> bool {
     let none = RuleSet::default();
-    let need = Need::one(access, resource, question.name.clone());
-    // Below the public folder, a prefix has some public keys.
-    let below = Need::one(access, resource, [&question.name[..], b"x"].concat());
-    if !(PublicDiscovery { anonymous: &none, own: None }).meets(if question.is_prefix {
-        &below
-    } else {
-        &need
-    }) {
+    let mut name = question.name.to_vec();
+    // A prefix has some public keys if it leads into the public folder, or that leads into it.
+    if question.is_prefix && resource == Resource::Key {
+        name = if PUBLIC_KEY.starts_with(&name) { PUBLIC_KEY.to_vec() } else { [&name[..], b"x"].concat() };
+    }
+    if !(PublicDiscovery { anonymous: &none, own: None }).meets(&Need::one(access, resource, name)) {
         return false;
     }
     let holder = Some(Holder::Token(ANONYMOUS.to_owned()));

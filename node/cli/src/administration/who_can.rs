@@ -54,6 +54,8 @@ pub(super) async fn run(
     let client = connection.client(streams).await?;
     let holders = client.governance.who_can(question.clone()).await?;
     let status = client.governance.status().await?;
+    let is_public_folder =
+        question.is_prefix && resource == Resource::Key && waiver(&status, access, resource).is_none();
     let reason = match waiver(&status, access, resource) {
         None if status.public_discovery() && is_public(&client, question, access, resource).await => {
             Some("public discovery shows this")
@@ -64,7 +66,7 @@ pub(super) async fn run(
         kind: "everybody".into(),
         name: "anybody who reaches the cluster".into(),
         id: String::new(),
-        has: "all",
+        has: if is_public_folder { "some" } else { "all" },
         can_give: false,
         rule: reason.into(),
     });

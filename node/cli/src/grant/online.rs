@@ -166,35 +166,38 @@ impl List {
 
 impl Revoke {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let held = self.held.read(streams)?;
+        let held = self.held.clone().read(streams)?;
         let client = self.connection.client(streams).await?;
+        let revoked = self.as_administrator(&client, &held, streams).await;
         let key_file = self.authority.or_else(|| self.connection.context().ok()??.signing_key());
-        let is_administrator = async || {
-            let decision = client.governance.explain("write", "governance", "").await;
-            decision.is_ok_and(|decision| decision.allowed)
-        };
-        if let Some(file) = key_file
-            && !is_id(held.as_str())
-            && !is_administrator().await
-        {
+        if let (Err(Failure::Client(spine_client::Error::Refused(_))), Some(file)) = (&revoked, key_file) {
             let key = SigningKey::read(&file).map_err(governance::failed)?;
             if let Ok(contents) = Contents::read_signed(held.as_str(), key.public()) {
                 return revoke_as_signer(&contents, &key, self.connection, streams).await;
             }
         }
+        revoked
+    }
+
+    async fn as_administrator(
+        &self,
+        client: &Client,
+        held: &GrantToken,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
         let (id, expires) = if is_id(held.as_str()) {
             // A whole ID needs no list.
-            let used = UsedCredentials::read(&self.connection, &client).await.unwrap_or_default();
+            let used = UsedCredentials::read(&self.connection, client).await.unwrap_or_default();
             let id = used.resolve(held.as_str())?;
             let expires = used.grants().find(|grant| grant.grant_id == id).and_then(|grant| grant.expires_ms);
             // The revocation of an expired grant would be forgotten at once, and `doctor` would name it again.
             (id, expires.filter(|expires| *expires > OsClock.wall().0))
         } else {
-            signed_block(&client, held.as_str()).await?
+            signed_block(client, held.as_str()).await?
         };
         let planned =
             Planned::RevokeGrants(v1::RevokeGrantsRequest { ids: vec![id.clone()], expires_ms: expires });
-        self.consent.ask(&client, streams, [planned]).await?;
+        self.consent.ask(client, streams, [planned]).await?;
         let index = client.governance.revoke_grant(id.clone(), expires).await?;
         report_revocation(streams, index, &id)
     }
@@ -254,6 +257,10 @@ pub(super) async fn check_operators_rights(context: &Context, rules: &RuleSet) -
         builder.tls_files(&context.tls_files()).ok()?.token_file(context.token_file()?).build().ok()
     };
     let Some(client) = connect() else { return Ok(()) };
+    // Any other token of a context doesn't limit the context's signing key.
+    if !client.governance.who_am_i().await.is_ok_and(|holder| holder.description.starts_with("operator ")) {
+        return Ok(());
+    }
     for rule in rules.rules().iter().filter(|rule| rule.access != RuleAccess::Deny) {
         let (name, is_prefix) = match &rule.names {
             NamePattern::Exact(name) => (name, false),

@@ -138,7 +138,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         let (checker, mut newest) = (Checker::new(&self.run.check, self.run.port), self.newest.clone());
         let mut next_check = Instant::now();
         loop {
-            if self.program.is_absent() {
+            if self.is_off_its_values() {
                 self.during(sleep(FAILING_FOR)).await?;
             } else if Instant::now() >= next_check {
                 self.check(&checker).await?;
@@ -147,7 +147,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
             // A deleted source keeps its applied value.
             let values = self.applied.with(&newest.borrow_and_update());
             let pause = self.advance(values, &checker).await?;
-            if self.program.is_absent() {
+            if self.is_off_its_values() {
                 self.go_back(false, &checker).await?;
             }
             let until = pause.map_or(next_check, |pause| next_check.min(Instant::now() + pause));
@@ -294,6 +294,11 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         self.listing.set_values(&self.applied, change);
     }
 
+    /// True if the program doesn't run on the applied values, after a change has failed.
+    fn is_off_its_values(&self) -> bool {
+        self.program.is_absent() || !self.loaded.has_content_of(&self.applied)
+    }
+
     fn refusal(&self) -> Option<ValueChange> {
         self.change.filter(|change| change.stage.shows_refusal())
     }
@@ -307,7 +312,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
         let is_needed = !was_healthy
             && !with_secrets.has_content_of(&self.applied)
             && !with_secrets.has_content_of(&newest);
-        self.show(at(ChangeStage::Applying));
+        self.show(if was_healthy { at(ChangeStage::Applying) } else { shown });
         if self.apply(newest, &format!("the values of index {}", index.0), checker).await? {
             shown = None;
         } else if is_needed
@@ -319,8 +324,9 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
                 shown = at(ChangeStage::Refused);
                 self.show(at(ChangeStage::Reverting));
             }
-            if !self.loaded.has_content_of(&self.applied) || self.program.is_absent() {
-                self.go_back(was_healthy, checker).await?;
+            if self.is_off_its_values() {
+                let is_first_try = self.tried.is_none_or(|(tried, _)| tried != index);
+                self.go_back(is_first_try, checker).await?;
             }
         }
         self.show(shown);
@@ -332,7 +338,14 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
     async fn apply(&mut self, values: Values, name: &str, checker: &Checker<'_>) -> Result<bool, End> {
         self.log.note(format_args!("applying {name}"));
         let mut verdict = match self.files.stage(&values) {
-            Ok(files) => self.during(validate(self.run, &values, files)).await?,
+            Ok(files) => match self.during(validate(self.run, &values, files)).await {
+                // It was still on values that had failed.
+                Err(End::Exited(status)) if self.is_off_its_values() => {
+                    self.end_program(Signal::TERM).await?;
+                    Err(format!("the program has ended with {status}"))
+                }
+                validated => validated?,
+            },
             Err(problem) => Err(problem),
         };
         if verdict.is_ok() {
@@ -350,7 +363,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
     }
 
     /// Returns the program to the applied values. It may be absent afterwards.
-    async fn go_back(&mut self, was_healthy: bool, checker: &Checker<'_>) -> Result<(), End> {
+    async fn go_back(&mut self, may_restart: bool, checker: &Checker<'_>) -> Result<(), End> {
         let former = self.applied.clone();
         self.log.note(format_args!("going back to the values of index {}", former.index().0));
         // A program that the new values have wedged may not reload.
@@ -362,7 +375,7 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
             };
             let Err(problem) = verdict else { break };
             self.log.warn(format_args!("the former values fail too: {problem}"));
-            if is_restart || !was_healthy {
+            if is_restart || !may_restart {
                 break;
             }
         }
@@ -412,8 +425,8 @@ impl<'a, 'b, 'c> Supervisor<'a, 'b, 'c> {
             self.drain("the program is restarting").await?;
             self.end_program(Signal::TERM).await?;
         }
-        self.loaded = values.clone();
         self.files.commit().map_err(|problem| End::Failed(Failure::Other(problem)))?;
+        self.loaded = values.clone();
         match reload {
             Some(signal) => self.program.signal(signal),
             None => self.start_program(values).map_err(End::Failed)?,

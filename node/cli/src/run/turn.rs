@@ -18,6 +18,7 @@ pub(super) struct Peer {
     change: Option<ValueChange>,
     modify_index: u64,
     is_alive: bool,
+    is_critical: bool,
 }
 
 /// Decision for an instance that has new values.
@@ -39,6 +40,7 @@ impl From<Endpoint> for Peer {
         let is_gone = failing.any(|check| {
             check.definition.as_ref().is_some_and(|it| SIGNS_OF_LIFE.iter().any(|sign| it.id.ends_with(sign)))
         });
+        let is_critical = endpoint.status() == Status::Critical;
         let instance = endpoint.instance.unwrap_or_default();
         let service = instance.service.unwrap_or_default();
         let change = service.meta.get(ValueChange::META).and_then(|text| ValueChange::parse(text));
@@ -48,6 +50,7 @@ impl From<Endpoint> for Peer {
             change,
             modify_index: instance.modify_index,
             is_alive: !is_gone,
+            is_critical,
         }
     }
 }
@@ -76,7 +79,9 @@ pub(super) fn decide(peers: &[Peer], is_own: impl Fn(&Peer) -> bool, index: Inde
         Some(ChangeStage::Waiting) => position(peer) < position(own),
         Some(ChangeStage::Refused | ChangeStage::Blocked) | None => false,
     });
-    match ahead.count() / (living.count() / 10).max(1) {
+    let is_applying = |peer: &Peer| peer.change.is_some_and(|change| change.stage == ChangeStage::Applying);
+    let serving = living.filter(|peer| !peer.is_critical || is_applying(peer));
+    match ahead.count() / (serving.count() / 10).max(1) {
         0 => Turn::Go,
         rounds => Turn::Wait(rounds.try_into().unwrap_or(u32::MAX)),
     }
@@ -94,6 +99,7 @@ mod tests {
             change: ValueChange::parse(change.trim_end_matches('!')),
             modify_index: number,
             is_alive: !change.ends_with('!'),
+            is_critical: *change == "critical",
         };
         changes.iter().zip(0..).map(peer).collect()
     }
@@ -109,6 +115,11 @@ mod tests {
             let going: Vec<_> = (0..instances).filter(|own| turn_of(*own, &all) == Turn::Go).collect();
             assert_eq!(going, Vec::from_iter(0..at_a_time), "{instances} instances");
         }
+    }
+
+    #[test]
+    fn failing_instances_dont_count_for_the_tenth() {
+        assert_eq!(turn_of(2, &[vec!["waiting 7"; 20], vec!["critical"; 80]].concat()), Turn::Wait(1));
     }
 
     #[test]

@@ -19,6 +19,8 @@ use crate::exit::Failure;
 
 /// Time for which several values must stay the same. Those that are written together are then applied together.
 const STEADY_FOR: Duration = Duration::from_millis(200);
+/// Greatest number of such waits.
+const READS_AGAIN_MAX: usize = 5;
 /// Length from which a word of a secret is hidden by itself.
 const HIDDEN_WORD_BYTES_MIN: usize = 4;
 
@@ -59,10 +61,10 @@ impl fmt::Display for Source {
 }
 
 /// Values of all sources. They have no `Debug` output.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 pub(super) struct Values(BTreeMap<Source, Value>);
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 struct Value {
     bytes: Bytes,
     /// Index at which it was written.
@@ -195,13 +197,13 @@ fn watch_of(run: &Run, client: &Client) -> WatchRequest {
     client.watch.topics(topics).all_keys()
 }
 
-/// Reads the sources that exist, as they all were at one moment.
+/// Reads the sources that exist, as they all were at one moment, unless one never rests.
 async fn read(run: &Run, client: &Client) -> Result<Values, Error> {
     let mut values = read_each(run, client).await?;
-    while values.0.len() > 1 {
+    for _ in (0..READS_AGAIN_MAX).filter(|_| sources(run).count() > 1) {
         sleep(STEADY_FOR).await;
         let before = std::mem::replace(&mut values, read_each(run, client).await?);
-        if before == values {
+        if before.has_content_of(&values) {
             break;
         }
     }

@@ -21,7 +21,6 @@ use crate::{
         ReadKeys, Renewal, RequestId, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
     },
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
-    feature::Feature,
     id::{Key, LeaseId},
     kv::KeyRange,
     mirror::MirrorUpdate,
@@ -90,7 +89,7 @@ impl<'a> Needs<'a> {
     /// valid.
     pub fn of(author: &'a RequestAuthor, principal: Option<&'a Principal>, state: &'a State) -> Self {
         let known = principal.filter(|principal| !principal.is_anonymous());
-        let rights = known.map_or(AuthorRights::Unknown, |principal| AuthorRights::Rules(&principal.rules));
+        let rights = known.map_or(AuthorRights::Unknown, AuthorRights::Principal);
         Self { rights, ..Self::new(state, Some(author)) }
     }
 
@@ -221,8 +220,10 @@ impl<'a> Needs<'a> {
         let (GovernanceChange::RevokeGrants(revocation), Some(author)) = (change, self.author) else {
             return false;
         };
-        self.state.has(Feature::SignersRevokeGrants)
-            && self.state.governance().is_by_signer(revocation, author)
+        // Only the leader knows the rules of the author's grant.
+        let is_proof =
+            !matches!(self.rights, AuthorRights::Principal(principal) if !principal.is_signers_proof());
+        is_proof && self.state.is_signers_revocation(revocation, author)
     }
 
     /// Adds a need, unless it repeats the one before.

@@ -216,13 +216,8 @@ impl GovernanceChange {
 
     /// Feature that the change needs.
     pub(crate) fn feature(&self) -> Option<Feature> {
-        match self {
-            Self::SetSettings(settings) if settings.public_discovery => Some(Feature::PublicDiscovery),
-            Self::RevokeGrants(revocation) if revocation.has_signers_id() => {
-                Some(Feature::SignersRevokeGrants)
-            }
-            _ => None,
-        }
+        matches!(self, Self::SetSettings(settings) if settings.public_discovery)
+            .then_some(Feature::PublicDiscovery)
     }
 
     /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and

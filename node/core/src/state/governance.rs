@@ -6,7 +6,7 @@ use crate::{
         ANONYMOUS, AccessSettings, AuthChange, Authority, Authorization, Creator, Mode, Need, RequestAuthor,
         Token,
     },
-    command::{Command, GovernanceChange, GovernanceUpdate},
+    command::{Command, GovernanceChange, GovernanceUpdate, GrantRevocation},
     event::Change,
     feature::Feature,
     outcome::{Outcome, Rejection},
@@ -37,8 +37,20 @@ impl State {
         if let Command::Governance(update) = command {
             self.check_dry_run(&update.change)?;
             self.check_etcd_auth(&update.change)?;
+            if matches!(&update.change, GovernanceChange::RevokeGrants(revocation) if revocation.has_signers_id())
+                && !self.has(Feature::SignersRevokeGrants)
+            {
+                return Err(Rejection::invalid(
+                    "a signer can revoke its grants after `spine upgrade finalize`",
+                ));
+            }
         }
         Ok(())
+    }
+
+    /// True for a revocation of grants that its author has signed.
+    pub(crate) fn is_signers_revocation(&self, revocation: &GrantRevocation, author: &RequestAuthor) -> bool {
+        self.has(Feature::SignersRevokeGrants) && self.governance.is_by_signer(revocation, author)
     }
 
     /// Accepts new credentials again, although a wrong clock has declared their time past.
@@ -95,8 +107,13 @@ impl State {
         }
         let (done, changed) =
             next.update(w.index, self.with_creator(update, author).as_ref().unwrap_or(update))?;
-        if matches!(&update.change, GovernanceChange::RevokeGrants(revocation) if revocation.has_signers_id())
+        if let GovernanceChange::RevokeGrants(revocation) = &update.change
+            && self.is_signers_revocation(revocation, author)
         {
+            // A signer has no right to change the tables again and again.
+            if revocation.ids.iter().all(|id| self.governance.is_revoked(id)) {
+                return Ok(Outcome::Governance(done));
+            }
             next.check_signers_room(author)?;
         }
         // Whoever could find services before still can.

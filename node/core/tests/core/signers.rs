@@ -89,6 +89,14 @@ fn a_signer_ends_only_grants_of_its_key() {
     assert_eq!(grant(&state, "team", "ci", "g"), Err(Reason::Revoked));
     assert!(state.governance().check_authorization(&under_way, Vec::new).is_err());
     assert!(grant(&state, Authority::ROOT, "ci", "g").is_ok());
+
+    // It neither hides its authority from lists, nor changes the tables by a repetition.
+    let empty = GrantRevocation::signers_id(&TEAM, b"");
+    revoke(&mut state, Authority::REVOKER, empty.clone(), EXPIRES).unwrap();
+    assert!(state.governance().widest_grant(&"team".into()).is_ok());
+    let revision = state.governance().revision();
+    revoke(&mut state, Authority::REVOKER, empty, Some(WallTime(200))).unwrap();
+    assert_eq!(state.governance().revision(), revision);
 }
 
 #[test]

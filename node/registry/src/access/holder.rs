@@ -10,7 +10,7 @@ use std::{
 
 use spine_core::{
     State,
-    access::{Access, Principal, Reason, StoredCredential},
+    access::{Principal, Reason, StoredCredential},
 };
 use spine_grant::{Contents, Grant, GrantCache};
 
@@ -88,7 +88,7 @@ impl Holders {
                     )
                 };
                 // A signer's proof has no right, and is meant to expire.
-                if grant.principal.rules.rules().iter().any(|rule| rule.access != Access::Deny) {
+                if !grant.principal.is_signers_proof() {
                     self.used.record(&grant.principal, sender.peer, (self.wall)(), life);
                 }
                 Ok(Holder { principal: grant.principal.clone(), grant: Some(grant) })

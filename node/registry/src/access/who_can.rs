@@ -154,7 +154,10 @@ impl Search<'_> {
                 let mut token = Token::default();
                 token.links.policies.clone_from(&invitation.policies);
                 let pattern = if invitation.names.is_empty() { "*" } else { &invitation.names };
-                let host = self.names_like(pattern).pop().filter(|_| invitation.role == IdentityRole::Host);
+                let host = self
+                    .names_like(&pattern.to_ascii_lowercase())
+                    .pop()
+                    .filter(|_| invitation.role == IdentityRole::Host);
                 token
                     .links
                     .nodes
@@ -228,8 +231,8 @@ impl Search<'_> {
         let asked = match &self.need.names {
             NamePattern::Exact(name) => String::from_utf8_lossy(name).into_owned(),
             NamePattern::Prefix(prefix) => {
-                let end = pattern.rsplit_once('*').map_or("", |(_, end)| end);
-                format!("{}x{end}", String::from_utf8_lossy(prefix))
+                let rest = pattern.find('*').map_or("", |first| &pattern[first..]);
+                format!("{}{}", String::from_utf8_lossy(prefix), rest.replace('*', "x"))
             }
             NamePattern::Range(_) => String::new(),
         };

@@ -2,7 +2,7 @@
 //!
 //! The id of a grant doesn't say who has signed it. So the id of a signer's revocation begins with the key of its
 //! authority, and ends only grants of that key. The signer proves itself by a grant with the subject
-//! [`Authority::REVOKER`], which no holder of another grant can make.
+//! [`Authority::REVOKER`], one block and no right. No holder of another grant can make that.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::Governance;
 use crate::{
-    access::{Authority, GrantBlock, GrantClaims, Principal, Reason, RequestAuthor, RuleSet},
+    access::{Access, Authority, GrantBlock, GrantClaims, Principal, Reason, RequestAuthor, RuleSet},
     command::GrantRevocation,
     kv::KeyRange,
     limits,
@@ -20,6 +20,19 @@ use crate::{
 
 /// Beginning of the ids of signers' revocations.
 const OF_SIGNER: &[u8] = b"signer:";
+/// Greatest length of a block's id in such a revocation.
+const BLOCK_ID_BYTES_MAX: usize = 64;
+
+impl Principal {
+    /// True for the grant by which a signer proves that it has its key.
+    pub fn is_signers_proof(&self) -> bool {
+        let has_no_right = || self.rules.rules().iter().all(|rule| rule.access == Access::Deny);
+        *self.id == *Authority::REVOKER
+            && self.authority.is_some()
+            && self.credentials.len() == 1
+            && has_no_right()
+    }
+}
 
 impl Authority {
     /// Subject of the grant with which a signer revokes others.
@@ -56,7 +69,10 @@ impl Governance {
     /// True if the author revokes only grants that it has signed, and only until they expire.
     pub(crate) fn is_by_signer(&self, revocation: &GrantRevocation, author: &RequestAuthor) -> bool {
         let own = self.revocable_by(author).filter(|_| revocation.expires.is_some());
-        own.is_some_and(|own| revocation.ids.iter().all(|id| id.starts_with(&own)))
+        let is_own = |id: &Bytes, own: &[u8]| {
+            id.strip_prefix(own).is_some_and(|block| block.len() <= BLOCK_ID_BYTES_MAX)
+        };
+        own.is_some_and(|own| revocation.ids.iter().all(|id| is_own(id, &own)))
     }
 
     /// Refuses a signer with too many revocations.
@@ -81,14 +97,12 @@ impl Governance {
             None => Ok(rules),
         };
         let rules = chain.iter().map(|row| &row.content.ceiling).try_fold(own.ceiling.clone(), within)?;
+        // No revocation can have so long an id.
+        let kept = own.kept_grants.iter().find(|id| !self.is_block_revoked(Some(name), id));
+        let id = kept.cloned().unwrap_or_else(|| vec![0; limits::NAME_BYTES_MAX + 1].into());
         // The last moment of all is within every lifetime, and after every floor.
-        let (last, kept) = (WallTime(u64::MAX), own.kept_grants.iter().find(|id| !self.is_revoked(id)));
-        let block = GrantBlock {
-            id: kept.cloned().unwrap_or_default(),
-            rules,
-            not_before: Some(last),
-            expires: Some(last),
-        };
+        let last = WallTime(u64::MAX);
+        let block = GrantBlock { id, rules, not_before: Some(last), expires: Some(last) };
         let claims =
             GrantClaims { subject: "".into(), authority: name.clone(), issued: last, blocks: vec![block] };
         self.grant(&claims).map(|principal| Principal { not_before: None, ..principal })

@@ -15,7 +15,7 @@
 
 use super::{Access, Need, Needs, Resource};
 use crate::{
-    access::{AuthorizedRange, RuleSet},
+    access::{AuthorizedRange, Principal},
     command::{LeaseEnd, LeaseOpen},
     feature::Feature,
     id::{Key, LeaseId, NodeName},
@@ -26,8 +26,8 @@ use crate::{
 pub(super) enum AuthorRights<'a> {
     /// There is no credential, or it isn't known.
     Unknown,
-    /// Rules of its credential, at the leader.
-    Rules(&'a RuleSet),
+    /// Holder of its credential, at the leader.
+    Principal(&'a Principal),
     /// Names for which the leader has authorized the request.
     Authorized(&'a [AuthorizedRange]),
 }
@@ -44,8 +44,8 @@ impl Needs<'_> {
         !self.state.has(Feature::SessionsHaveRightsOfLeases)
             || match self.rights {
                 AuthorRights::Unknown => true,
-                AuthorRights::Rules(rules) => {
-                    let verdict = rules.evaluate(session);
+                AuthorRights::Principal(principal) => {
+                    let verdict = principal.rules.evaluate(session);
                     verdict.allowed || verdict.rule.is_some_and(|rule| rule.access == Access::Deny)
                 }
                 AuthorRights::Authorized(ranges) => ranges.iter().any(|range| range.covers(session)),
