@@ -29,6 +29,7 @@ const NOT_READ: &[&str] = &[
     "snapshot save ",
     "gateway --tls-",
     "context add --authority ",
+    "grant revoke --authority ",
     "mirror etcd --old-token-file ",
 ];
 

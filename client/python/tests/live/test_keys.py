@@ -91,16 +91,17 @@ def test_a_watch_survives_a_restart_but_needs_a_first_response(spine: AnySpine, 
             assert present(waiting.result()).text == "blue"
 
 
-def test_a_watch_of_a_secret_yields_each_value_at_once(server: Server) -> None:
-    spine = Spine(server.url)
-    values = spine.watch_secret("app/db")
-    assert next(values) is None
-    with ThreadPoolExecutor(1) as thread:
+def test_a_watch_of_a_secret_yields_each_value_at_once(tmp_path: Path) -> None:
+    # A development server has a sealing key only without a directory of its own.
+    with running(tmp_path, "dev", *FREE_PORTS) as server, ThreadPoolExecutor(1) as thread:
+        spine = Spine(server.url)
+        spine.put_secret("app/other", "unwatched")
+        values = spine.watch_secret("app/db")
+        assert next(values) is None
         for value in (b"first", b"second"):
             waiting = thread.submit(next, values)
-            spine.put_secret("app/other", "unwatched")
             spine.put_secret("app/db", value)
             # Without blocking queries, the watch would ask again only after 5 s.
             assert waiting.result(timeout=4) == value
-    spine.delete_secret("app/db")
-    assert next(values) is None
+        spine.delete_secret("app/db")
+        assert next(values) is None
