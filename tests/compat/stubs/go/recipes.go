@@ -404,7 +404,7 @@ func WithLock(
 		}
 		if answer.Acquired {
 			held.Store(answer.Place)
-			return work(answer.Place.Fence, func() bool { return time.Now().Before(safeUntil.Load().(time.Time)) })
+			return work(answer.Place.FencingNumber, func() bool { return time.Now().Before(safeUntil.Load().(time.Time)) })
 		}
 	}
 }
