@@ -79,6 +79,7 @@ const HASHABLE: &[&str] = &[
     "v1.PreparedQueryFailover",
     "v1.Proxy",
     "v1.PutObjectRequest",
+    "v1.TeamStatus",
     "v1.PutObjectResponse",
     "v1.RegisterResponse",
     "v1.RegisterSidecarResponse",

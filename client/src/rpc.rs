@@ -243,6 +243,7 @@ methods! {
         update_mirror(v1::UpdateMirrorRequest) -> v1::UpdateMirrorResponse;
     }
     secrets_client::SecretsClient {
+        destroy_secret_version(v1::DestroySecretVersionRequest) -> v1::DestroySecretVersionResponse;
         delete_secret(v1::DeleteSecretRequest) -> v1::DeleteSecretResponse;
         get_secret(v1::GetSecretRequest) -> v1::GetSecretResponse;
         list_secrets(v1::ListSecretsRequest) -> v1::ListSecretsResponse;

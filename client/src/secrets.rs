@@ -183,6 +183,13 @@ impl Secrets {
         Ok(done.deleted)
     }
 
+    /// Destroys one version of a secret, other than the newest. Returns false if there is no such version.
+    pub async fn destroy(&self, name: impl Into<String>, version: u64) -> Result<bool> {
+        let request = v1::DestroySecretVersionRequest { name: name.into(), version };
+        let done: v1::DestroySecretVersionResponse = self.0.pool.call_numbered(request).await?;
+        Ok(done.destroyed)
+    }
+
     /// Returns which server has which sealing keys, and what is sealed with which.
     pub async fn seal_status(&self) -> Result<v1::SealStatusResponse> {
         let request = v1::SealStatusRequest {};

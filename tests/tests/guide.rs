@@ -240,6 +240,16 @@ fn governance() {
 }
 
 #[test]
+fn teams() {
+    namespace::sealed("teams", || run_page("docs/teams.md"));
+}
+
+#[test]
+fn grants() {
+    namespace::sealed("grants", || run_page("docs/grants.md"));
+}
+
+#[test]
 fn audit() {
     namespace::sealed("audit", || run_page("docs/audit.md"));
 }

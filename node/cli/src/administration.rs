@@ -8,6 +8,7 @@ mod intention;
 mod maint;
 mod objects;
 mod rights;
+mod team;
 mod who_can;
 
 use clap::Subcommand;
@@ -28,6 +29,8 @@ const UUID_CHARS: usize = 36;
 pub enum Administration {
     /// Give an application a token, or a user for etcd's API
     App(Box<app::App>),
+    /// Manage teams: owners of services, keys and secrets, with their own tokens and quota
+    Team(Box<Objects<team::Team>>),
     /// Manage policies: named sets of access rules
     Policy(Box<Objects<definitions::Policy>>),
     /// Manage roles: named sets of policies
@@ -55,6 +58,7 @@ impl Administration {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         match self {
             Self::App(app) => app.run(streams).await,
+            Self::Team(team) => team.run(streams).await,
             Self::Policy(policy) => policy.run(streams).await,
             Self::Role(role) => role.run(streams).await,
             Self::Token(token) => token.run(streams).await,

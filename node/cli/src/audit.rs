@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Show who changed what, when, and with which credential: one record for each change in the modes writes and
-/// all
+/// all. Without the right to read governance, you see the items that you may write
 #[derive(Args, Debug)]
 pub struct Audit {
     #[command(subcommand)]
@@ -49,13 +49,29 @@ struct Wanted {
     /// Changes of this key
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     key: Option<String>,
-    /// Changes of the keys with this prefix
+    /// Changes of the keys and secrets with this prefix
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
-    /// Changes of this service
+    /// Changes or reads of this secret
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "prefix"])]
+    secret: Option<String>,
+    /// Show reads instead of changes: the first one of each version of a secret by each credential
+    #[arg(long, conflicts_with_all = ["key", "service"])]
+    reads: bool,
+    /// Changes of this service, of its sidecars, and of its splits, intentions and other config entries
     #[arg(long, value_name = "SERVICE")]
     service: Option<String>,
-    /// Changes by this token (accessor ID), user, or subject of a grant
+    #[command(flatten)]
+    origin: ChangeFilter,
+    /// Changes from this index on
+    #[arg(long, value_name = "INDEX", default_value_t = 0)]
+    from_index: u64,
+}
+
+/// Options that select changes by their author and their time, in every history.
+#[derive(Args, Debug)]
+pub(crate) struct ChangeFilter {
+    /// Changes by this author, as the history names it. `spine audit` also takes an accessor ID, or the subject of a grant
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
     /// Changes from this time on, such as 2026-12-24T08:00:00Z, or 1h for the last hour
@@ -64,9 +80,23 @@ struct Wanted {
     /// Changes before this time
     #[arg(long, value_name = "TIME", value_parser = moment)]
     until: Option<WallTime>,
-    /// Changes from this index on
-    #[arg(long, value_name = "INDEX", default_value_t = 0)]
-    from_index: u64,
+}
+
+impl ChangeFilter {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.principal.is_none() && self.since.is_none() && self.until.is_none()
+    }
+
+    /// True if a change is wanted. One whose time is unknown passes no bound of times.
+    pub(crate) fn accepts(&self, author: &str, time_ms: Option<u64>) -> bool {
+        let operator = author.strip_prefix("operator ").and_then(|rest| rest.split(' ').next());
+        let is_author = |name: &String| {
+            name == author || operator == Some(name.strip_prefix("operator ").unwrap_or(name))
+        };
+        self.principal.as_ref().is_none_or(is_author)
+            && self.since.is_none_or(|since| time_ms.is_some_and(|time| since.0 <= time))
+            && self.until.is_none_or(|until| time_ms.is_some_and(|time| time < until.0))
+    }
 }
 
 impl Wanted {
@@ -76,9 +106,11 @@ impl Wanted {
             key: key.map(|key| key.clone().into()),
             is_prefix: self.prefix.is_some(),
             service: self.service.clone(),
-            principal: self.principal.clone(),
-            since_ms: self.since.map(|time| time.0),
-            until_ms: self.until.map(|time| time.0),
+            secret: self.secret.clone(),
+            reads: self.reads,
+            principal: self.origin.principal.clone(),
+            since_ms: self.origin.since.map(|time| time.0),
+            until_ms: self.origin.until.map(|time| time.0),
         }
     }
 }

@@ -23,6 +23,7 @@ pub const ADVICE: &[(&str, Option<&str>)] = &[
     ("no_member", Some("spine members lists all")),
     ("quota_exceeded", None),
     ("rules_too_low", None),
+    ("team_quota_exceeded", None),
     (
         "tls_required",
         Some("use a context, which `spine context add` makes, or give the cluster's CA with --ca-file"),

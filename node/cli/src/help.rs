@@ -39,6 +39,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     (
         "Access control",
         &[
+            "team",
             "app",
             "policy",
             "role",

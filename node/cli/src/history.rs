@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use spine_client::{Client, proto as v1};
-use spine_core::{WallTime, limits::TIMELINE_PAGE_ROWS_MAX, span};
+use spine_core::{WallTime, span};
 
 use super::{
     Format, Streams,
@@ -14,14 +14,19 @@ use super::{
     service::unregistered,
 };
 
+/// Greatest number of changes that a server returns.
+const CHANGES_MAX: u32 = 500;
+
 #[derive(Args, Debug)]
 pub(super) struct History {
     /// Name of the service
     service: String,
     /// Greatest number of changes, up to 500
     #[arg(long, default_value_t = 50, value_name = "N")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=500))]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(CHANGES_MAX)))]
     limit: u32,
+    #[command(flatten)]
+    filter: crate::audit::ChangeFilter,
 }
 
 impl History {
@@ -31,25 +36,28 @@ impl History {
         streams: &mut Streams<'_>,
         format: Format,
     ) -> Result<(), Failure> {
-        let answer = client.admin.service_history(&self.service, self.limit).await?;
-        let report = HistoryReport::new(answer.history.unwrap_or_default(), answer.wall_ms, answer.stale);
-        if report.changes.is_empty() && !report.restricted && self.has_no_instance(client).await {
+        let read = if self.filter.is_empty() { self.limit } else { CHANGES_MAX };
+        let answer = client.admin.service_history(&self.service, read).await?;
+        let mut history = answer.history.unwrap_or_default();
+        if history.changes.is_empty() && !history.restricted && self.has_no_instance(client).await {
             return Err(unregistered(&self.service));
         }
+        history.changes.retain(|change| self.filter.accepts(&change.author, change.time_ms));
+        history.changes.truncate(self.limit as usize);
+        let report = HistoryReport::new(history, answer.wall_ms, answer.stale);
         print::result(streams, format, &report, |streams| report.print(streams, &answer.server, false))?;
         if report.restricted {
             writeln!(
                 streams.err,
                 "note: some changes are hidden; you must also be allowed to read their nodes or intentions"
             )?;
-        } else if report.changes.is_empty() {
+        } else if report.changes.is_empty() && self.filter.is_empty() {
             writeln!(
                 streams.err,
                 "note: a server forgets changes when it restarts, or when newer ones need the room; ask another \
                  one with --addr"
             )?;
-        } else if report.changes.len() == self.limit as usize && report.changes.len() < TIMELINE_PAGE_ROWS_MAX
-        {
+        } else if report.changes.len() == self.limit as usize && self.limit < CHANGES_MAX {
             writeln!(streams.err, "note: a greater --limit may show older changes")?;
         }
         Ok(())

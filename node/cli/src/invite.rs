@@ -45,6 +45,9 @@ enum InviteCommand {
     Operator {
         #[command(flatten)]
         terms: Terms,
+        /// Team of which the operator becomes a member; may be repeated
+        #[arg(long = "team", value_name = "NAME")]
+        teams: Vec<String>,
         #[command(flatten)]
         kept: KeptGrants,
     },
@@ -64,8 +67,8 @@ struct Terms {
     /// Name that the server, host or operator must join with, or a prefix with * at its end [default: any]
     #[arg(long)]
     name: Option<String>,
-    /// Policy for the host or operator that joins; may be repeated [default for an operator:
-    /// global-management]
+    /// Policy for the host or operator that joins; may be repeated [default for an operator
+    /// without a team: global-management]
     #[arg(long = "policy", value_name = "NAME")]
     policies: Vec<String>,
     /// Time until it expires. For hosts with --name it may be never
@@ -114,7 +117,12 @@ impl Invite {
             InviteCommand::Host(terms) => {
                 terms.invite(Role::Host, Vec::new(), &client, format, streams).await
             }
-            InviteCommand::Operator { mut terms, kept } => {
+            InviteCommand::Operator { mut terms, teams, kept } => {
+                for team in teams {
+                    let missing =
+                        || Failure::NotFound(format!("there is no team {team:?}; spine team list shows all"));
+                    terms.policies.push(policy_of_team(&client, &team).await?.ok_or_else(missing)?);
+                }
                 terms.inherit_policies(&client).await?;
                 let kept = terms.kept_grants(&kept, &self.connection, &client, streams).await?;
                 terms.invite(Role::Operator, kept, &client, format, streams).await
@@ -165,8 +173,11 @@ impl Terms {
         };
         let Some(identity) = described.identity.filter(|identity| !identity.revoked) else { return Ok(()) };
         let token = client.objects().get(v1::ObjectKind::Token, &identity.token_accessor).await?;
-        let links = token.as_ref().and_then(stored::<Token>).map_or_default(|token| token.object.policies);
-        self.policies = links.into_iter().map(|link| link.name).collect();
+        let token = token.as_ref().and_then(stored::<Token>).map_or_default(|token| token.object);
+        self.policies = token.policies.into_iter().map(|link| link.name).collect();
+        for role in token.roles {
+            self.policies.extend(policy_of_team(client, &role.id).await.ok().flatten());
+        }
         if self.policies.is_empty() {
             return Err(unknown());
         }
@@ -241,11 +252,20 @@ impl Terms {
         }
         writeln!(streams.err, "{}", row.describe(role))?;
         if gets_management {
-            writeln!(streams.err, "That policy allows everything; --policy gives others in its place.")?;
+            writeln!(
+                streams.err,
+                "That policy allows everything; --team or --policy gives others in its place."
+            )?;
         }
         let place = if role == Role::Cluster { "At the other cluster" } else { "On the newcomer's machine" };
         Ok(writeln!(streams.err, "Keep it secret. {place}, run:\n  {command}")?)
     }
+}
+
+/// Name of the policy that makes a newcomer a member of the team with this name or id.
+async fn policy_of_team(client: &Client, team: &str) -> Result<Option<String>, Failure> {
+    let team = client.objects().get(v1::ObjectKind::Team, team).await?;
+    Ok(team.map(|team| format!("{}{}", spine_core::access::Team::POLICY_PREFIX, team.name)))
 }
 
 /// True if a newcomer could still use an invitation that somebody has made.

@@ -39,6 +39,7 @@ pub(crate) struct ItemId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Policy,
+    Team,
     Role,
     /// Token. Only an import has them.
     Token,
@@ -76,7 +77,7 @@ impl Kind {
 
     /// Kinds that files define.
     pub(crate) fn in_files() -> impl Iterator<Item = Self> {
-        let governance = [Self::Policy, Self::Role, Self::AuthMethod, Self::BindingRule];
+        let governance = [Self::Policy, Self::Team, Self::Role, Self::AuthMethod, Self::BindingRule];
         let others = [Self::Node, Self::ExternalService, Self::PreparedQuery, Self::Key];
         governance.into_iter().chain(others).chain(config_kinds().map(Self::Config))
     }
@@ -89,6 +90,7 @@ impl Kind {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Policy => "policy",
+            Self::Team => "team",
             Self::Role => "role",
             Self::Token => "token",
             Self::AuthMethod => "auth-method",
@@ -105,6 +107,7 @@ impl Kind {
     pub(crate) fn object(self) -> Option<ObjectKind> {
         match self {
             Self::Policy => Some(ObjectKind::Policy),
+            Self::Team => Some(ObjectKind::Team),
             Self::Role => Some(ObjectKind::Role),
             Self::Token => Some(ObjectKind::Token),
             Self::AuthMethod => Some(ObjectKind::AuthMethod),

@@ -59,6 +59,9 @@ enum SecretCommand {
     Delete {
         /// Name of the secret
         name: String,
+        /// Destroy only this version, which must not be the newest
+        #[arg(long, value_name = "NUMBER")]
+        version: Option<u64>,
         /// Don't ask. Without a terminal, nothing is deleted unless this is given
         #[arg(long)]
         yes: bool,
@@ -128,14 +131,18 @@ impl Secret {
                     "note: readers get the new value from now on; set it in whatever checks it, such as the database"
                 )?)
             }
-            SecretCommand::Delete { name, yes } => {
+            SecretCommand::Delete { name, version, yes } => {
                 if !yes {
-                    confirm_deletion(streams, &name)?;
+                    confirm_deletion(streams, &name, version)?;
                 }
-                if !secrets.delete(&name).await? {
-                    return Err(missing(&name, None));
+                let (found, which) = match version {
+                    Some(number) => (secrets.destroy(&name, number).await?, format!(", version {number}")),
+                    None => (secrets.delete(&name).await?, String::new()),
+                };
+                if !found {
+                    return Err(missing(&name, version));
                 }
-                Ok(writeln!(streams.out, "deleted: {name}")?)
+                Ok(writeln!(streams.out, "deleted: {name}{which}")?)
             }
         }
     }
@@ -160,10 +167,11 @@ impl Put {
 }
 
 /// Asks before a deletion. Unlike a key, a secret has no history from which it could be restored.
-fn confirm_deletion(streams: &mut Streams<'_>, name: &str) -> Result<(), Failure> {
+fn confirm_deletion(streams: &mut Streams<'_>, name: &str, version: Option<u64>) -> Result<(), Failure> {
+    let which = version.map_or_else(|| "all versions".to_owned(), |number| format!("version {number}"));
     streams.require_consent(
-        &format!("Delete all versions of {name:?} for good?"),
-        format!("this would delete all versions of {name:?} for good; to do that, add --yes"),
+        &format!("Delete {which} of {name:?} for good?"),
+        format!("this would delete {which} of {name:?} for good; to do that, add --yes"),
     )
 }
 

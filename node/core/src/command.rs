@@ -38,7 +38,7 @@ pub use self::{
 };
 use crate::{
     access::Authorization,
-    audit::AuditRetention,
+    audit::{AuditRetention, AuditUpdate},
     etcd::{EtcdUpdate, NestedTxn},
     id::{
         CheckId, CheckKey, Index, InstanceId, InstanceKey, Key, LeaseId, NodeName, Revision, ServiceName,
@@ -233,6 +233,8 @@ pub enum Command {
     HostTiming(Box<HostTiming>),
     /// Change a link to another cluster, or its copy.
     Link(Box<LinkChange>),
+    /// Record the read of a secret, or bound the audit trail. Only servers send it.
+    Audit(Box<AuditUpdate>),
 }
 
 /// Store a value under a key.

@@ -29,6 +29,17 @@ pub enum Feature {
     SessionsHaveRightsOfLeases,
     /// Whoever has the key of an authority may revoke its grants.
     SignersRevokeGrants,
+    /// Teams own names and tokens, and have quotas.
+    Teams,
+    /// An administrator writes tokens in a full cluster, too.
+    FullClustersTakeTokens,
+    /// Audit records keep the names of authors and objects, and the difference of rights. They leave out the results of
+    /// the checks that agents run.
+    AuditKeepsNames,
+    /// Reads of secrets are recorded, and the leader bounds the audit trail by the servers' memory.
+    AuditUpdates,
+    /// One version of a secret can be destroyed.
+    SecretVersionsAreDestroyed,
 }
 
 impl Feature {
@@ -48,7 +59,12 @@ impl Feature {
             | Self::LostAddressesOutlastRegistrations
             | Self::ConsulLocksWaitForQueues
             | Self::SessionsHaveRightsOfLeases
-            | Self::SignersRevokeGrants => 11,
+            | Self::SignersRevokeGrants
+            | Self::Teams
+            | Self::FullClustersTakeTokens
+            | Self::AuditKeepsNames
+            | Self::AuditUpdates
+            | Self::SecretVersionsAreDestroyed => 11,
         }
     }
 }

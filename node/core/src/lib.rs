@@ -46,6 +46,7 @@
 //! | `query.rs`, `query/`, `event.rs`, `touched.rs`, `change_log.rs` | queries; events, their topics, and the newest of them. Lists of services (`query/summaries.rs`) read groups of like instances and the failing checks, not each instance |
 //! | `feature.rs`, `rules.rs`, `replay.rs` | the features that wait for a final upgrade; raising the level; the older features, which only the replay of old entries asks for |
 //! | `access/` | who may access what: needs of commands, owners, rules, the authorizer, the tables of credentials, the check at apply |
+//! | `access/team.rs`, `state/team_use.rs`, `state/team_quota.rs` | teams and their names; what each uses; the refusal beyond its quota |
 //! | `identity/` | invitations, identities, the cluster's sealed CA, and rotations (`keys.rs`); `state/identity.rs` applies their changes |
 //! | `audit/` | the audit trail: records of the requests that changed something, and their hash chain |
 //! | `stored/` | prepared queries, config entries, user events, and the discovery chains that follow from config entries |
@@ -71,6 +72,7 @@ pub mod access;
 pub mod audit;
 #[cfg(test)]
 mod bounds;
+mod byte_size;
 pub mod catalog;
 pub mod change_log;
 pub mod codec;
@@ -112,6 +114,7 @@ pub mod work;
 mod writer;
 
 pub use self::{
+    byte_size::ByteSize,
     catalog::{Instance, Node},
     command::*,
     event::{Change, Delta, Event, Interest, RowId, Topic},
@@ -133,7 +136,7 @@ pub use self::{
     secret::{DataKey, Secret, SecretVersion},
     state::{
         Batch, ExtensionBatch, ExtensionCursor, Hold, LapsedHeartbeat, PortAttempts, PortState, State,
-        StateMemory,
+        StateMemory, UsePart,
     },
     stored::{ConfigEntry, ConfigKind, DiscoveryChain, PreparedQuery, StoredDone, StoredItem, StoredRow},
     time::{Time, Ttl, WallTime, span},

@@ -204,6 +204,19 @@ pub const RULES_BYTES_MAX: usize = bound(256 << 10, 1 << 10);
 pub const GOVERNANCE_ROWS_MAX: usize = bound(10_000, 3);
 /// Greatest encoded size of one policy, role, token, user or authority, in bytes.
 pub const GOVERNANCE_ROW_BYTES_MAX: usize = bound(768 << 10, 1 << 10);
+/// Greatest number of services of a team, and of its prefixes.
+pub const TEAM_NAMES_MAX: usize = bound(256, 2);
+/// Greatest number of tokens of a team. They end with it, in one entry.
+pub const TEAM_TOKENS_MAX: usize = bound(5_000, 1);
+/// Smallest quota of a team, in bytes.
+pub const TEAM_QUOTA_MIN: u64 = bound(64 << 10, 1 << 10) as u64;
+/// Greatest size of the reserve beyond a team's quota, in bytes. The reserve is an eighth of the quota, but no less
+/// than the smallest quota. It is for locks and leases, and its first half also for instances.
+pub const TEAM_RESERVE_BYTES_MAX: u64 = 16 << 20;
+/// Bytes with which a key counts towards a team's quota, besides its name and its value.
+pub const TEAM_KEY_BYTES: u64 = 100;
+/// Bytes with which any other row counts towards a team's quota, besides its encoded size.
+pub const TEAM_ROW_BYTES: u64 = 500;
 /// Greatest number of tokens.
 pub const TOKENS_MAX: usize = bound(100_000, 3);
 /// Greatest number of policies, of roles, of service identities and of node identities of one token, role or
@@ -240,6 +253,8 @@ pub const AUDIT_DROPPED_PER_ENTRY: usize = bound(256, 2);
 pub const AUDIT_ITEMS_MAX: usize = bound(128, 4);
 /// Greatest size of the names that an audit record lists one by one, in bytes.
 pub const AUDIT_NAMES_BYTES_MAX: usize = bound(8 << 10, 64);
+/// Greatest size of an author's name, a description or a right in an audit record, in bytes. The rest is left out.
+pub const AUDIT_TEXT_BYTES_MAX: usize = 256;
 /// Greatest number of audit records that are searched for one page.
 pub const AUDIT_SCANNED_MAX: usize = bound(2_000, 5);
 /// Size of the audit records in a page after which no further one is added, in bytes.

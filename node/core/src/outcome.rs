@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::txn::{CatalogDone, CatalogOpUnmet, CatalogUnmet, OpDone, OpUnmet, Unmet};
 use crate::{
+    ByteSize,
     access::{Refusal, Stale},
     etcd::{EtcdRejection, TxnResult},
     id::{CheckId, Index, InstanceId, Key, LeaseId, NameError, NodeName, Revision, SessionId},
@@ -212,7 +213,7 @@ pub enum SecretDone {
         /// Number of the version.
         version: u64,
     },
-    /// The secret doesn't exist any more.
+    /// The secret, or its version, doesn't exist any more.
     Deleted {
         /// True if it existed.
         found: bool,
@@ -334,7 +335,9 @@ pub enum Rejection {
         newest: Revision,
     },
     /// The state has reached its quota.
-    #[error("the state holds {used} bytes of {limit}: delete keys or services before writing more")]
+    #[error(
+        "the state holds {used} bytes of {limit}: delete data before writing more; `spine overview` names what fills it"
+    )]
     QuotaExceeded {
         /// Size of the state in bytes.
         used: u64,
@@ -413,8 +416,8 @@ pub enum Rejection {
     /// The state has reached the size that most servers have memory for. Only a leader refuses with this, so it
     /// is no entry's result.
     #[error(
-        "the state takes {used} bytes of memory, and most servers have room for {limit}: delete keys or services, or \
-         raise the servers' --memory-limit"
+        "the state takes {used} bytes of memory, and most servers have room for {limit}: delete data, or raise the \
+         servers' --memory-limit; `spine overview` names what fills it"
     )]
     MemoryFull {
         /// Memory of the state without its history, in bytes.
@@ -425,6 +428,27 @@ pub enum Rejection {
     /// A link can't be read or changed.
     #[error(transparent)]
     Link(#[from] LinkRejection),
+    /// The command would take a team beyond its quota.
+    #[error(
+        "the team {team} uses {} of its {}, and this doesn't fit{}: delete some of its data, or ask an administrator for \
+         a larger quota",
+        ByteSize(*used), ByteSize(*limit), largest_parts(largest)
+    )]
+    TeamQuotaExceeded {
+        /// Name of the team.
+        team: Arc<str>,
+        /// Bytes that count for it.
+        used: u64,
+        /// Its quota in bytes.
+        limit: u64,
+        /// Largest parts of its use, with their bytes.
+        largest: Vec<(Arc<str>, u64)>,
+    },
+}
+
+fn largest_parts(parts: &[(Arc<str>, u64)]) -> String {
+    let parts: Vec<_> = parts.iter().map(|(name, bytes)| format!("{name} {}", ByteSize(*bytes))).collect();
+    if parts.is_empty() { String::new() } else { format!(" (largest: {})", parts.join(", ")) }
 }
 
 /// Row of the error table in the documentation: explains one kind of rejection.
@@ -529,6 +553,12 @@ impl Rejection {
                 "quota_exceeded",
                 "the state has reached its quota",
                 "deletions still work, and --state-quota-bytes sets the quota",
+                true,
+            ),
+            Self::TeamQuotaExceeded { .. } => (
+                "team_quota_exceeded",
+                "the write would take a team beyond its quota",
+                "deletions still work, and `spine team write --merge --quota` sets the quota",
                 true,
             ),
             Self::MemoryFull { .. } => (

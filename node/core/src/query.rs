@@ -39,6 +39,7 @@ mod servers;
 mod shuffled;
 mod sidecar;
 mod summaries;
+mod teams;
 mod timeline;
 mod transactions;
 mod user_events;
@@ -94,6 +95,7 @@ pub use self::{
     shuffled::{ShuffledInstances, ShuffledPage},
     sidecar::{PlanSidecar, SidecarChanges, SidecarSource},
     summaries::{EndpointsOn, ServiceList, ServiceSummaries, ServiceSummariesAfter, ServiceSummary},
+    teams::{ReadableTables, TeamMembers, TeamUses, TeamView},
     timeline::{AuthorOf, CountsUntil, RecentChanges, TimeOf, TimelinePage},
     transactions::{ReadCatalogTxn, ReadTxn},
     user_events::NewestUserEvents,

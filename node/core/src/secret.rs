@@ -152,6 +152,22 @@ impl Secrets {
         SecretDone::Deleted { found }
     }
 
+    /// Removes one version of a secret. The newest one stays, so that no number is used twice.
+    pub(crate) fn destroy(&mut self, name: &Arc<str>, number: u64) -> Result<SecretDone, Rejection> {
+        let Some(secret) = self.rows.get(name).filter(|secret| secret.version(number).is_some()) else {
+            return Ok(SecretDone::Deleted { found: false });
+        };
+        if secret.newest().number == number {
+            return Err(Rejection::invalid(format!(
+                "version {number} is the newest one; store another value first, or delete the whole secret"
+            )));
+        }
+        let mut secret = Secret::clone(secret);
+        secret.versions.retain(|version| version.number != number);
+        self.rows.put(name.clone(), secret.into());
+        Ok(SecretDone::Deleted { found: true })
+    }
+
     /// Stores a data key. Removes those with which no secret and none of the `others` is encrypted.
     pub(crate) fn add_data_key<'a>(
         &mut self,

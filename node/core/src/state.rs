@@ -51,13 +51,15 @@ mod skip;
 mod stored;
 mod tables;
 mod takeover;
+mod team_quota;
+mod team_use;
 mod timeline;
 mod tombstones;
 mod txn;
 mod upkeep;
 mod work;
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, cell::LazyCell, sync::Arc};
 
 pub use self::amend::ReplacedRows;
 use serde::{Deserialize, Serialize};
@@ -67,6 +69,7 @@ pub use self::{
     heartbeat::{LapsedHeartbeat, PortAttempts, PortState},
     hold::Hold,
     memory::StateMemory,
+    team_use::UsePart,
 };
 use self::{
     heartbeat::{Heartbeat, HeartbeatMark},
@@ -76,11 +79,12 @@ use self::{
     removal::RemovalDelays,
     session::Recalled,
     settings::ClusterSettings,
+    team_use::TeamUses,
 };
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
     access::{Governance, Need, Needs, RequestAuthor, SecretHash, UserLogin},
-    audit::AuditTrail,
+    audit::{AuditTrail, SecretReads},
     catalog::{Catalog, HostRowId, HostTombstones, Instance},
     change_log::{ChangeLog, LogBounds},
     command::{CaRoot, Command, Entry, Member, Put, Register, Registration, Request, RequestId},
@@ -133,7 +137,9 @@ pub struct State {
     liveness: Table<NodeName, Liveness>,
     ca_roots: Table<Arc<str>, Arc<StoredRoot>>,
     governance: Governance,
+    team_uses: TeamUses,
     audit: AuditTrail,
+    secret_reads: SecretReads,
     secrets: Secrets,
     stored: Stored,
     links: Links,
@@ -193,7 +199,9 @@ impl Default for State {
             liveness: Table::default(),
             ca_roots: Table::default(),
             governance: Governance::default(),
+            team_uses: TeamUses::default(),
             audit: AuditTrail::default(),
+            secret_reads: SecretReads::default(),
             secrets: Secrets::default(),
             stored: Stored::default(),
             links: Links::default(),
@@ -272,6 +280,7 @@ impl State {
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
         let serving_rule = self.serving_rule();
+        let former_rights = self.rights_before(&request.command);
         let result = first_time.and_then(|()| self.dispatch(&mut w, request, needs.as_deref()));
         if result.is_ok() {
             self.record_lease_users(request, &w.events);
@@ -283,6 +292,7 @@ impl State {
         self.follow_members(&w.events);
         self.follow_hosts(&w.events);
         self.clear_tombstones(&w.events);
+        self.count_team_use(&request.authorization.author, &w.events);
         let applied = Applied { index: self.index, result };
         // The request may be a pulse that ended its own session.
         let remembers = |id: &&RequestId| admitted && self.sessions.rows.contains(&id.session);
@@ -293,7 +303,7 @@ impl State {
         }
         self.record(&w.events);
         if applied.result.is_ok() && (was_governed || self.is_governed()) {
-            self.record_author(&w, request);
+            self.record_author(&w, request, former_rights.as_deref());
         }
         (applied, w.events)
     }
@@ -310,15 +320,19 @@ impl State {
         let author = &request.authorization.author;
         command.check()?;
         self.admits(command)?;
-        self.check_authorization(&request.authorization, || {
+        let needs = LazyCell::new(|| {
             needs.map_or_else(
                 || Needs::at_apply(&request.authorization, self).command(command).into(),
                 Cow::Borrowed,
             )
-        })?;
+        });
+        self.check_authorization(&request.authorization, || &**needs)?;
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
         self.check_room(command)?;
+        if !self.governance.teams().is_empty() && !author.is_cluster && command.grows() {
+            self.check_team_quotas(w, author, command, &needs)?;
+        }
         self.execute(w, author, command)
     }
 
@@ -363,6 +377,7 @@ impl State {
             Command::HoldRelease => Ok(self.release_hold(w)),
             Command::Governance(update) => self.update_governance(w, author, update),
             Command::AuditKeep(retention) => Ok(self.set_audit_retention(*retention)),
+            Command::Audit(update) => Ok(self.update_audit(w, update)),
             Command::Secret(update) => self.update_secrets(w, update),
             Command::PreparedQuery(update) => self.update_prepared_query(w, update),
             Command::ConfigEntry(update) => self.update_config_entry(w, update),
@@ -590,7 +605,7 @@ impl State {
             Topic::Keys(range) => self.kv.newest(range),
             Topic::All => self.index,
             // After a restore the floor is above all indexes that clients may have.
-            Topic::Audit => self.audit.newest().max(self.touched.gone.floor),
+            Topic::Audit => self.newest_record().max(self.touched.gone.floor),
             Topic::Rights(_) => self.newest(&Topic::Governance),
             Topic::Callers(_) => self.newest(&Topic::Instances),
             Topic::Endpoints(service) => self.newest_endpoint(service),

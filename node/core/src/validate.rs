@@ -92,6 +92,7 @@ impl Command {
             Self::HoldLimitSet(limit) => check_hold_limit(*limit),
             Self::Governance(update) => check_governance(update),
             Self::AuditKeep(retention) => check_retention(*retention),
+            Self::Audit(update) => update.check(),
             Self::Secret(update) => check_secret(update),
             Self::ConfigEntry(update) => update.check(),
             Self::EventFire(event) => event.check(),
@@ -274,7 +275,9 @@ fn check_secret(update: &SecretUpdate) -> Result<(), Rejection> {
             let size = value.bytes.len() as u64;
             check_size("encrypted secret", size, limits::ENCRYPTED_VALUE_BYTES_MAX)
         }
-        SecretUpdate::Delete(SecretDelete { name, .. }) => Ok(check_name("secret name", name)?),
+        SecretUpdate::Delete(SecretDelete { name, .. }) | SecretUpdate::Destroy { name, .. } => {
+            Ok(check_name("secret name", name)?)
+        }
         SecretUpdate::AddDataKey(key) => {
             check_name("data key ID", &key.id)?;
             check_sealed(&key.sealed)

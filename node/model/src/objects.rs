@@ -1,5 +1,5 @@
-//! Objects that operators administer: policies, roles, tokens, auth methods, binding rules and prepared
-//! queries.
+//! Objects that operators administer: teams, policies, roles, tokens, auth methods, binding rules and
+//! prepared queries.
 //!
 //! Each type is both the body of a request and, within [`Stored`], the response. The types have no `Debug`,
 //! because some contain secrets.
@@ -7,6 +7,7 @@
 mod access;
 mod login;
 mod prepared_query;
+mod team;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -15,6 +16,7 @@ pub use self::{
     access::{Link, Links, NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, Token, Variables},
     login::{AuthMethod, BindingRule, MethodConfig},
     prepared_query::{Failover, FailoverTarget, PreparedQuery, QueryDns, QueryService, QueryTemplate},
+    team::Team,
 };
 use crate::{
     Error, Ignored, Reader, Segment, names,
@@ -42,6 +44,8 @@ pub enum Definition {
     BindingRule(BindingRule),
     /// Prepared query.
     PreparedQuery(PreparedQuery),
+    /// Team.
+    Team(Team),
 }
 
 /// Object with the fields that the cluster assigns. A response is read with `serde_json`, not with a [`Reader`].
@@ -86,6 +90,7 @@ impl Definition {
             Self::Token(token) => token.accessor_id.to_ascii_lowercase(),
             Self::Policy(Policy { id, .. })
             | Self::Role(Role { id, .. })
+            | Self::Team(Team { id, .. })
             | Self::AuthMethod(AuthMethod { name: id, .. })
             | Self::BindingRule(BindingRule { id, .. })
             | Self::PreparedQuery(PreparedQuery { id, .. }) => id.clone(),
@@ -97,6 +102,7 @@ impl Definition {
         match self {
             Self::Policy(Policy { name, .. })
             | Self::Role(Role { name, .. })
+            | Self::Team(Team { name, .. })
             | Self::AuthMethod(AuthMethod { name, .. })
             | Self::PreparedQuery(PreparedQuery { name, .. }) => name,
             Self::Token(_) | Self::BindingRule(_) => "",
@@ -108,6 +114,7 @@ impl Definition {
         match self {
             Self::Policy(policy) => policy.add_ignored_fields(datacenter, ignored),
             Self::Role(role) => role.add_ignored_fields(datacenter, ignored),
+            Self::Team(team) => team.add_ignored_fields(datacenter, ignored),
             Self::Token(token) => token.add_ignored_fields(datacenter, ignored),
             Self::AuthMethod(method) => method.add_ignored_fields(datacenter, ignored),
             Self::BindingRule(rule) => rule.add_ignored_fields(datacenter, ignored),

@@ -165,7 +165,9 @@ impl Comparison<'_> {
                 narrowed.push(format!("{name} ends, so programs that use it will be refused"));
                 continue;
             };
-            let links = |token: &Token| spine_core::codec::encode_row(&(&token.links, &token.roles));
+            let links = |token: &Token| {
+                spine_core::codec::encode_row(&(&token.links, &token.roles, &token.team, &token.rules))
+            };
             let lost = lost_rules.entry((links(token), links(&row.content))).or_insert_with(|| {
                 let old = before.token_principal(token, self.datacenter).ok()?.rules;
                 let new = after.token_principal(&row.content, self.datacenter).ok()?.rules;

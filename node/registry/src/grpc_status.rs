@@ -289,9 +289,10 @@ fn code_of_refusal(refusal: &Refusal) -> Code {
 fn code_of_rejection(rejection: &Rejection) -> Code {
     match rejection {
         Rejection::Invalid(_) | Rejection::Name(_) | Rejection::TooLarge { .. } => Code::InvalidArgument,
-        Rejection::TooMany { .. } | Rejection::QuotaExceeded { .. } | Rejection::MemoryFull { .. } => {
-            Code::ResourceExhausted
-        }
+        Rejection::TooMany { .. }
+        | Rejection::QuotaExceeded { .. }
+        | Rejection::TeamQuotaExceeded { .. }
+        | Rejection::MemoryFull { .. } => Code::ResourceExhausted,
         Rejection::UnknownNode(_)
         | Rejection::UnknownInstance(_)
         | Rejection::UnknownCheck(_)

@@ -12,7 +12,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use spine_core::{
     AuthorOf, Check, Event, FailingSince, Index, KeyEdit, NewestAuditRecords, RecentChanges, RecentKeys,
-    ServiceAuditRecords, ServiceName, Status, TimeOf, WallTime, audit::AuditRecord, limits,
+    RevisionSummary, ServiceAuditRecords, ServiceName, Status, TimeOf, WallTime, audit::AuditRecord, limits,
 };
 
 use self::sentence::Clause;
@@ -137,11 +137,32 @@ pub fn of_event(view: &View, event: &Event) -> Described {
 
 /// Describes an audit record that the sender has read.
 pub fn of_record(view: &View, record: &AuditRecord) -> Described {
-    describe(view, record.index, Some(record.wall), records::clause(view, record))
+    let clause = records::clause(view, record);
+    match &*record.author.name {
+        "" => describe(view, record.index, Some(record.wall), clause),
+        name => described(record.index, Some(record.wall), clause, Some(name.to_owned())),
+    }
+}
+
+/// Describes the changes of keys that one revision has made.
+pub fn of_revision(summary: &RevisionSummary) -> Sentence {
+    let verb = match (summary.written, summary.deleted) {
+        (_, 0) => "set",
+        (0, _) => "removed",
+        _ => "changed",
+    };
+    let object = vec![sentence::text("the key"), Part::Key(summary.first_key.clone())];
+    let clause =
+        Clause::action(ChangeKind::Key, verb, object).then(records::more(summary.written + summary.deleted));
+    clause.sentence(summary.author.as_deref())
 }
 
 fn describe(view: &View, index: Index, time: Option<WallTime>, clause: Clause) -> Described {
     let author = clause.has_author().then(|| author_of(view, index)).flatten();
+    described(index, time, clause, author)
+}
+
+fn described(index: Index, time: Option<WallTime>, clause: Clause, author: Option<String>) -> Described {
     let (kind, output) = (clause.kind, clause.output.clone());
     Described { index, time, kind, sentence: clause.sentence(author.as_deref()), author, output }
 }
@@ -151,7 +172,7 @@ pub fn time_of(view: &View, index: Index) -> Option<WallTime> {
     view.ask(&TimeOf(index)).ok()?.value
 }
 
-/// Name of a request's author. `None` if it is unknown, or the sender may not read the audit trail.
+/// Name of a request's author. `None` if it is unknown, or the sender doesn't see its audit record.
 pub fn author_of(view: &View, index: Index) -> Option<String> {
     sees_authors(view).then(|| view.ask(&AuthorOf(index)).ok()?.value).flatten()
 }
@@ -164,7 +185,7 @@ pub fn failing_since(view: &View, check: &Check) -> Option<WallTime> {
     view.ask(&FailingSince(check.key())).ok()?.value.since
 }
 
-/// A query without the right would be logged as a refusal, with each update of a page.
+/// A query without a valid credential would be logged as a refusal, with each update of a page.
 fn sees_authors(view: &View) -> bool {
-    view.would_allow(&NewestAuditRecords::need())
+    view.would_allow(&NewestAuditRecords::need()) || view.sender_name().is_some()
 }

@@ -43,6 +43,7 @@ pub struct Hub {
     spools: Spools,
     workload: Workload,
     link_confirmations: LinkConfirmations,
+    pub(crate) unrecorded_reads: crate::secret_reads::UnrecordedReads,
     #[cfg(feature = "dialects")]
     publisher: crate::feed::PublisherSlot,
     #[cfg(feature = "dialects")]
@@ -144,6 +145,7 @@ impl Hub {
             spools: Spools::default(),
             workload,
             link_confirmations: LinkConfirmations::default(),
+            unrecorded_reads: crate::secret_reads::UnrecordedReads::default(),
             #[cfg(feature = "dialects")]
             publisher: crate::feed::PublisherSlot::default(),
         }
@@ -204,8 +206,8 @@ impl Hub {
                 waiters.mark(first.index, events, &state, &mut woken);
             }
             // Not every recorded request has an event.
-            let recorded = state.audit().newest();
-            if recorded > before.audit().newest() {
+            let recorded = state.newest_record();
+            if recorded > before.newest_record() {
                 waiters.mark_topic(&Topic::Audit, recorded, &mut woken);
             }
             before

@@ -89,6 +89,7 @@ pub mod restore;
 #[cfg(feature = "dialects")]
 pub mod route;
 pub mod seal;
+pub mod secret_reads;
 pub mod secrets;
 #[cfg(feature = "dialects")]
 pub mod shares;

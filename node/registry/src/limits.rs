@@ -134,3 +134,5 @@ pub const EFFECTS_EXAMINED_MAX: usize = 1_000;
 pub(crate) const FUTURE_REFUSALS_MAX: usize = 100;
 /// Missing rights that are noted for each of those readers.
 pub(crate) const FUTURE_NEEDS_MAX: usize = 10;
+/// Greatest number of reads of secrets that wait at one server for their audit records.
+pub const UNRECORDED_READS_MAX: usize = 10_000;

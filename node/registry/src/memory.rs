@@ -40,3 +40,8 @@ pub fn is_state_full(registry: &dyn Registry) -> bool {
 
 #[cfg(test)]
 mod tests;
+
+/// Size from which the cluster refuses new data: its quota, or the memory that most servers have for the state.
+pub fn state_limit(registry: &dyn Registry) -> u64 {
+    registry.hub().newest().quota().min(registry.state_capacity().unwrap_or(u64::MAX))
+}

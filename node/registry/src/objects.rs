@@ -1,4 +1,4 @@
-//! Reads and writes of the objects that operators administer: policies, roles, tokens, auth methods, binding
+//! Reads and writes of the objects that operators administer: teams, policies, roles, tokens, auth methods, binding
 //! rules and prepared queries. Every API calls these, with the types of [`spine_model::objects`].
 //!
 //! ```text
@@ -21,6 +21,7 @@ mod role;
 mod rows;
 pub mod shown;
 mod tables;
+mod team;
 mod token;
 
 use std::{fmt::Debug, sync::Arc};
@@ -86,6 +87,8 @@ pub enum GovernanceKind {
     AuthMethod,
     /// Binding rule.
     BindingRule,
+    /// Team.
+    Team,
 }
 
 /// Options of [`ObjectStore::put`].
@@ -181,12 +184,18 @@ impl<'a> ObjectStore<'a> {
     }
 
     /// Fails unless the sender may write an object of a kind, or have it checked. A check changes nothing, so the right
-    /// to read is enough. Only that of a token would tell whether a secret is in use.
+    /// to read is enough. Only that of a token would tell whether a secret is in use. A member passes for tokens: the
+    /// leader decides whether it is one of its team's.
     pub async fn check_sender(&self, kind: ObjectKind, check_only: bool) -> Result<(), ObjectError> {
         match kind {
             ObjectKind::PreparedQuery => Ok(()),
             ObjectKind::Governance(kind) if check_only && kind != GovernanceKind::Token => {
                 self.check_access(Access::Read).await
+            }
+            ObjectKind::Governance(GovernanceKind::Token)
+                if self.registry.consistent_view(&self.cx).await?.is_member() =>
+            {
+                Ok(())
             }
             ObjectKind::Governance(_) => self.check_writer().await,
         }

@@ -4,6 +4,7 @@
 
 mod clients;
 mod links;
+mod room;
 mod servers;
 mod unfinished;
 mod upkeep;
@@ -26,7 +27,6 @@ use crate::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, View,
     history::{self, History},
     limits::OUTAGE_INSTANCES_MAX,
-    memory::is_state_full,
     reach::outages::{self, Outages},
     registry::ServersReport,
 };
@@ -42,7 +42,7 @@ pub struct Overview {
     pub cluster: Finding,
     /// Servers that can be restarted now.
     pub restart: Finding,
-    /// Mass failure, certificates, backups, links, a full state, and what was left unfinished.
+    /// Mass failure, certificates, backups, links, a full state, teams, and what was left unfinished.
     pub upkeep: Vec<Finding>,
     /// Present numbers of instances and sidecars. `None` unless the sender may read all services and nodes.
     pub instances: Option<InstanceCounts>,
@@ -134,7 +134,8 @@ pub fn of(
     } else {
         upkeep::SUBJECTS.map(|subject| Finding::new(subject, None, NEEDS_RIGHT)).into()
     };
-    upkeep.splice(..0, full_state(view, registry));
+    upkeep.splice(..0, room::full_state(view, registry));
+    upkeep.extend(room::teams(view, registry));
     upkeep.extend(unfinished(view));
     let outages = outages::all(view, &status.datacenter, &failures.summaries, OUTAGE_INSTANCES_MAX);
     if outages.unexamined > 0 {
@@ -154,20 +155,6 @@ pub fn of(
         is_restricted: !sees_all,
         history: history::latest(view, changes)?,
     })
-}
-
-/// Finding for an operator while the cluster refuses new data.
-fn full_state(view: &View, registry: &dyn Registry) -> Option<Finding> {
-    let status = registry.status();
-    let remedy = if status.state_bytes > status.state_quota {
-        "raise --state-quota-bytes"
-    } else if is_state_full(registry) {
-        "give the servers more memory"
-    } else {
-        return None;
-    };
-    let text = format!("full, so new data is refused; delete keys, or {remedy}");
-    is_operator(view).then(|| Finding::new("state", Status::Critical, text))
 }
 
 /// Findings on the cluster, and on the restart of a server.

@@ -165,6 +165,9 @@ pub fn read_in(
     keys.newest()?;
     let key = keys.data_key(id, &sealed.sealed)?;
     let value = seal::decrypt(&key, name, version.number, &version.value).ok_or_else(damaged)?;
+    if let Some(read) = view.unrecorded_read(name, version) {
+        registry.hub().unrecorded_reads.add(read);
+    }
     Ok(Some(Plain { value, version: version.clone() }))
 }
 
@@ -192,6 +195,14 @@ pub async fn delete(
         SecretDone::VersionConflict { newest } => Err(newest),
         done => Ok(done.is_written()),
     })
+}
+
+/// Destroys one version of a secret. Returns false if there is no such version.
+///
+/// # Errors
+/// It is the newest version, or those of every write.
+pub async fn destroy(registry: &dyn Registry, cx: &Context, name: &str, version: u64) -> Result<bool, Error> {
+    Ok(propose(registry, cx, SecretUpdate::Destroy { name: name.into(), version }).await?.is_written())
 }
 
 /// Encrypts a value that another table stores, like a secret. `purpose` says what it is.

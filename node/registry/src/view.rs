@@ -7,8 +7,9 @@ mod protected;
 use std::sync::Arc;
 
 use spine_core::{
-    Answer, Index, Query, Revision, State, Topic, WallTime,
+    Answer, Index, Query, Revision, SecretVersion, State, Topic, WallTime,
     access::{AccessSettings, Decision, Need, Secrecy},
+    audit::SecretRead,
 };
 
 pub use self::check_secrets::remove_secrets;
@@ -193,6 +194,26 @@ impl View {
     /// The same without public discovery.
     pub fn has_right(&self, need: &Need) -> bool {
         !self.access_settings().mode.requires(need) || self.explain(need).allowed
+    }
+
+    /// True if the sender is a member of a team.
+    pub fn is_member(&self) -> bool {
+        let author = self.access.author(&self.state, (&self.cx).into());
+        author.expires.is_none_or(|end| end > self.wall())
+            && !self.state.governance().memberships(&author.credentials).is_empty()
+    }
+
+    /// Read of a secret by the sender. `None` if it needs no record, or has one.
+    pub(crate) fn unrecorded_read(&self, name: &str, version: &SecretVersion) -> Option<SecretRead> {
+        let reader = self.access.author(&self.state, (&self.cx).into());
+        let read = SecretRead {
+            name: name.into(),
+            version: version.number,
+            written: version.index,
+            reader,
+            wall: self.wall(),
+        };
+        (!self.cx.dialect.is_cluster() && self.state.lacks_record_of(&read)).then_some(read)
     }
 
     /// Name of the sender for people. `None` without a valid credential.

@@ -6,6 +6,7 @@
 
 #[cfg(test)]
 mod applied;
+mod audit;
 mod forgetting;
 mod governance;
 mod history;
@@ -167,6 +168,8 @@ pub struct Duties {
     quota: Quota,
     governance: ConfiguredGovernance,
     forgetting: Forgetting,
+    /// Memory that the live part of the state may take. `None`: any, or it is unknown.
+    state_capacity: Option<u64>,
 }
 
 impl Duties {
@@ -185,12 +188,18 @@ impl Duties {
             quota: policy.quota,
             governance: policy.governance,
             forgetting: Forgetting::default(),
+            state_capacity: None,
         }
     }
 
     /// Sets the memory into which the history must fit.
     pub(crate) fn set_memory(&mut self, memory: MemoryLimit) {
         self.compaction.set_memory(memory);
+    }
+
+    /// Sets the memory into which the audit trail must fit, with the rest of the state.
+    pub(crate) fn set_state_capacity(&mut self, capacity: Option<u64>) {
+        self.state_capacity = capacity;
     }
 
     /// Records that an entry was made.
@@ -274,6 +283,10 @@ impl Duties {
         }
         if self.quota != Quota(view.state.quota()) {
             return Some(Command::QuotaSet(self.quota.0));
+        }
+        let is_known = self.state_capacity.is_some() || self.quota != Quota::default();
+        if let Some(bound) = audit::due(view.state, self.state_capacity).filter(|_| is_known) {
+            return Some(bound);
         }
         if self.may_pulse(view) {
             self.pulsed = Some((view.now, view.time));

@@ -18,7 +18,6 @@ mod memory;
 mod node_meta;
 mod options;
 mod shown;
-mod size;
 mod tls;
 mod values;
 

@@ -13,7 +13,7 @@ use crate::support::user::User;
 const SHOW_THEIR_EFFECT: &str = "apply, auth-method delete, auth-method write, authority revoke, binding-rule \
     delete, binding-rule write, ca retire, config delete, config write, governance mode, grant revoke, identity \
     revoke, intention delete, intention write, kv restore, link export, link remove, maint write, policy delete, \
-    policy write, role delete, role write, rotate, service deregister, split, sync remove, token delete, token \
+    policy write, role delete, role write, rotate, service deregister, split, sync remove, team delete, team write, token delete, token \
     write, upgrade finalize";
 /// Commands that take `--yes`, but end only what they name. `kv delete` asks only before it deletes every key.
 const NEED_NO_PREVIEW: &str = "kv delete, query delete, query write, secret delete";
@@ -33,7 +33,7 @@ const TAKE_NOTHING_AWAY: &str = "app, audit, audit verify, auth-method list, aut
     list, maint show, manual, members, members transfer, mirror compare, mirror consul, mirror etcd, mirror import, \
     mirror status, nodes, overview, policy list, policy show, query list, query show, role list, role show, run, seal \
     status, secret get, secret list, secret put, secret rotate, service history, service list, service resolve, \
-    snapshot export, snapshot inspect, snapshot restore, snapshot save, sync kubernetes, sync status, tls init, tls \
+    snapshot export, snapshot inspect, snapshot restore, snapshot save, sync kubernetes, sync status, team list, team show, tls init, tls \
     status, token list, token show, ui, upgrade status, validate, version, watch, whoami";
 
 fn commands(command: &Command, path: &str, all: &mut Vec<(String, bool)>) {

@@ -21,6 +21,7 @@ mod relay;
 mod run;
 mod sealing;
 mod support;
+mod teams;
 mod terminal;
 mod validate;
 mod wrong_files;

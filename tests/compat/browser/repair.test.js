@@ -23,7 +23,7 @@ const isRefused = (credential) => call("PUT", "kv/app/probe", "1", credential).t
 const press = (page, name) => Promise.all([page.waitForEvent("load"), page.getByRole("button", { name, exact: true }).click()]);
 const offer = (within, name) => within.getByRole("link", { name, exact: true }).first();
 const inRow = (row, name) => (page) => offer(page.getByRole("row", { name: row }), name);
-const recordsOfOperator = () => spine("audit", "--principal", accessor).split("\n");
+const recordsOfOperator = () => spine("audit", "--principal", accessor, "-o", "json").split("\n");
 
 async function logIn(credential) {
   const page = await browser.newPage({ baseURL: `${SPINE_URL}/ui/dc1/`, viewport: DESKTOP });

@@ -25,7 +25,6 @@ macro_rules! files_of_other_crates {
 files_of_other_crates! {
     agent_message = "../../../node/agent/src/dns/message.rs";
     etcd_jwt = "../../../node/dialects/etcd/src/auth/jwt.rs";
-    size = "../../../node/server/src/config/size.rs";
     bolt_writer = "../../../node/dialects/etcd/tests/etcd/snapshot_files/writer.rs";
     consul = "../../fixtures/src/consul.rs";
     disk = "../../fixtures/src/disk.rs";

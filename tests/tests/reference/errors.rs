@@ -131,6 +131,7 @@ fn of_requests() -> Vec<Rejection> {
         Rejection::FutureRevision { asked: revision, newest: revision },
         Rejection::QuotaExceeded { used: 1, limit: 1 },
         Rejection::MemoryFull { used: 1, limit: 1 },
+        Rejection::TeamQuotaExceeded { team: "a".into(), used: 1, limit: 1, largest: Vec::new() },
         Rejection::UnknownSession(SessionId(1)),
         Rejection::AnsweredBefore { session: SessionId(1), sequence: 1 },
         Rejection::RulesUnsupported { asked: 1, current: 1, known: 1 },

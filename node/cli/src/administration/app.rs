@@ -10,17 +10,18 @@ use clap::Args;
 use serde_json::json;
 use spine_client::{Client, proto as v1, read_token_file};
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
-use spine_model::objects::{Link, Policy, Token};
+use spine_model::objects::{Link, Policy, Team, Token};
 use spine_registry::login::is_identity_name;
 
-use super::SecretFile;
+use super::{SecretFile, team};
 use crate::{Connection, Streams, exit::Failure, grant::lifetime, items::stored};
 
 /// Prefix of the records of `spine apply` and of the mirror.
 const OWN_KEYS: &str = "spine/";
 
 /// Give an application a token for its service, its keys and its secrets, or a user for etcd's API. A repeated command changes
-/// nothing, as long as the file has a valid credential.
+/// nothing, as long as the file has a valid credential. If a team owns the service, the token belongs to the team, and its members
+/// may run this.
 #[derive(Args, Debug)]
 pub(super) struct App {
     /// Name of the application's service
@@ -40,7 +41,7 @@ pub(super) struct App {
     /// Time after which the token expires [default: never]
     #[arg(long, value_parser = lifetime, value_name = "TIME", conflicts_with = "etcd")]
     ttl: Option<Duration>,
-    /// Replace a policy app-NAME that has other rules or reads no secrets, or the password of a user that exists
+    /// Replace other rules of the policy app-NAME or of a team's token, give that policy the secrets, or replace the password of a user
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -95,15 +96,43 @@ impl App {
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
         let (policy, out) = (format!("app-{}", self.name), self.out.display());
-        let has_token = self.has_token(&policy, streams).await?;
-        self.write_policy(client, &policy).await?;
-        if has_token && self.ttl.is_some() {
-            writeln!(streams.err, "note: the token keeps its expiry; for a new token, name another file")?;
+        let description = format!("application {}", self.name);
+        let holder = self.holder(streams).await?;
+        let has_policy = holder.as_ref().is_some_and(|holder| holder.policies.contains(&policy));
+        let team = if has_policy { None } else { self.owner(client).await? };
+        let mut token = json!({ "Description": description });
+        let origin = if let Some(team) = team {
+            let is_own = |it: &v1::WhoAmIResponse| {
+                it.teams == [&*team] && it.roles.is_empty() && it.description == description
+            };
+            if self.consul_sessions {
+                return Err(Failure::Usage(format!(
+                    "the service belongs to the team {team}, whose tokens reach only their own sessions; leave out --consul-sessions"
+                )));
+            }
+            if holder.as_ref().is_some_and(|holder| !is_own(holder)) {
+                return Err(in_the_way(&self.out));
+            }
+            token["Team"] = team.as_str().into();
+            token["TeamRules"] = self.team_rules(client, holder.as_ref()).await?.into();
+            format!("of the team {team}")
+        } else {
+            if holder.is_some() && !has_policy {
+                return Err(in_the_way(&self.out));
+            }
+            self.write_policy(client, &policy).await?;
+            token["Policies"] = json!([Link::named(&policy)]);
+            format!("with the policy {policy}")
+        };
+        if holder.is_some() {
+            if self.ttl.is_some() {
+                writeln!(
+                    streams.err,
+                    "note: the token keeps its expiry; for a new token, name another file"
+                )?;
+            }
+            return Ok(writeln!(streams.out, "{out} has a token {origin} already")?);
         }
-        if has_token {
-            return Ok(writeln!(streams.out, "{out} has a token with the policy {policy} already")?);
-        }
-        let mut token = json!({ "Description": format!("application {}", self.name), "Policies": [Link::named(&policy)] });
         if let Some(ttl) = self.ttl {
             token["ExpirationTTL"] = format!("{}s", ttl.as_secs()).into();
         }
@@ -112,23 +141,66 @@ impl App {
         let created = created
             .ok_or_else(|| Failure::Other("the token is written, but the response can't be read".into()))?;
         file.write(&created.secret_id)?;
-        writeln!(streams.out, "token {} with the policy {policy} is in {out}", created.accessor_id)?;
+        writeln!(streams.out, "token {} {origin} is in {out}", created.accessor_id)?;
         Ok(writeln!(
             streams.err,
             "note: give it to the application as SPINE_TOKEN_FILE or CONSUL_HTTP_TOKEN_FILE"
         )?)
     }
 
-    /// True if the file has a valid token with the policy. Refuses a file with another valid credential.
-    async fn has_token(&self, policy: &str, streams: &mut Streams<'_>) -> Result<bool, Failure> {
-        let Ok(secret) = read_token_file(&self.out) else { return Ok(false) };
+    /// Holder of the credential in the file. `None` if it has none that is valid.
+    async fn holder(&self, streams: &mut Streams<'_>) -> Result<Option<v1::WhoAmIResponse>, Failure> {
+        let Ok(secret) = read_token_file(&self.out) else { return Ok(None) };
         let client = self.connection.clone().with_token(&secret).client(streams).await?;
         match client.governance.who_am_i().await {
-            Ok(holder) if holder.policies.iter().any(|name| name == policy) => Ok(true),
-            Ok(_) => Err(in_the_way(&self.out)),
-            Err(spine_client::Error::Refused(_)) => Ok(false),
+            Ok(holder) => Ok(Some(holder)),
+            Err(spine_client::Error::Refused(_)) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Name of the team that owns the service. Refuses a member who can give it no token.
+    async fn owner(&self, client: &Client) -> Result<Option<String>, Failure> {
+        let teams = match client.objects().list(v1::ObjectKind::Team).await {
+            // The write of the policy says what is wrong.
+            Err(spine_client::Error::Refused(refusal)) if !refusal.retry => return Ok(None),
+            teams => teams?,
+        };
+        let mut teams = teams.iter().filter_map(stored::<Team>).map(|it| it.object);
+        if let Some(owner) = teams.find(|it| team::owns(it, &self.name)) {
+            return Ok(Some(owner.name));
+        }
+        let sender = client.governance.who_am_i().await?;
+        if sender.teams.is_empty() || sender.rules.iter().any(|rule| rule == "write governance") {
+            return Ok(None);
+        }
+        Err(Failure::GuardFailed(format!(
+            "no team of yours owns the service {}; spine team list shows their services, and an administrator adds one",
+            self.name
+        )))
+    }
+
+    /// Rules for a team's token. Writes them to the token in the file, if there is one.
+    async fn team_rules(
+        &self,
+        client: &Client,
+        holder: Option<&v1::WhoAmIResponse>,
+    ) -> Result<String, Failure> {
+        let rules =
+            self.rules(client.governance.status().await?.public_discovery()) + &self.rule_for_secrets();
+        let Some(holder) = holder else { return Ok(rules) };
+        let present = client.objects().get(v1::ObjectKind::Token, &holder.name).await?;
+        let present = present.as_ref().and_then(stored::<Token>).ok_or_else(|| in_the_way(&self.out))?;
+        self.check_nothing_lost(
+            "the token",
+            present.object.team_rules.as_deref().unwrap_or("the rights of its team"),
+        )?;
+        let token = json!(Token { team_rules: Some(rules.clone()), ..present.object });
+        put(client, v1::ObjectKind::Token, &token, Some(present.modify_index))
+            .await?
+            .object
+            .ok_or_else(|| changed("the token"))?;
+        Ok(rules)
     }
 
     async fn write_policy(&self, client: &Client, name: &str) -> Result<(), Failure> {
@@ -136,30 +208,35 @@ impl App {
         let present = client.objects().get(v1::ObjectKind::Policy, name).await?;
         let present_rules =
             present.as_ref().and_then(stored::<Policy>).and_then(|it| it.object.rules).unwrap_or_default();
-        // Where public discovery stands in for a rule, nothing is lost.
-        let secrets = format!("secret_prefix {} {{ policy = \"read\" }}\n", json!(format!("{}/", self.name)));
-        let covered = self.rules(false) + &secrets;
         // Whoever has a token of an existing policy must not get secrets by a repeated command.
-        if present.is_none() || self.replace || present_rules.contains(&secrets) {
-            rules += &secrets;
+        if present.is_none() || self.replace || present_rules.contains(&self.rule_for_secrets()) {
+            rules += &self.rule_for_secrets();
         }
-        let lost: Vec<_> =
-            present_rules.lines().filter(|line| !covered.lines().any(|new| new == *line)).collect();
-        if !lost.is_empty() && !self.replace {
-            let problem = format!(
-                "the policy {name} would lose {}; repeat its options, or add --replace",
-                lost.join("; ")
-            );
-            return Err(Failure::GuardFailed(problem));
-        }
+        let what = format!("the policy {name}");
+        self.check_nothing_lost(&what, &present_rules)?;
         let policy = json!({ "Name": name, "Description": "Made by spine app", "Rules": rules });
         let written =
             put(client, v1::ObjectKind::Policy, &policy, Some(present.map_or(0, |it| it.modify_index)))
                 .await?;
-        let conflict = || {
-            Failure::GuardFailed(format!("somebody else has just changed the policy {name}; run this again"))
-        };
-        written.object.map(drop).ok_or_else(conflict)
+        written.object.map(drop).ok_or_else(|| changed(&what))
+    }
+
+    fn check_nothing_lost(&self, what: &str, present_rules: &str) -> Result<(), Failure> {
+        // Where public discovery stands in for a rule, nothing is lost.
+        let covered = self.rules(false) + &self.rule_for_secrets();
+        let lost: Vec<_> =
+            present_rules.lines().filter(|line| !covered.lines().any(|new| new == *line)).collect();
+        if lost.is_empty() || self.replace {
+            return Ok(());
+        }
+        Err(Failure::GuardFailed(format!(
+            "{what} would lose {}; repeat its options, or add --replace",
+            lost.join("; ")
+        )))
+    }
+
+    fn rule_for_secrets(&self) -> String {
+        format!("secret_prefix {} {{ policy = \"read\" }}\n", json!(format!("{}/", self.name)))
     }
 
     /// Rules for registering, finding others, and keys with locks. `hms_spine` also keeps URLs below `services/`.
@@ -243,6 +320,10 @@ async fn put(
         ..Default::default()
     };
     Ok(client.objects().put(request).await?)
+}
+
+fn changed(what: &str) -> Failure {
+    Failure::GuardFailed(format!("somebody else has just changed {what}; run this again"))
 }
 
 fn in_the_way(file: &Path) -> Failure {

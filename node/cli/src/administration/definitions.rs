@@ -58,17 +58,21 @@ impl Definition for Policy {
             Some(file) => Some(read_text(&file, streams)?),
             None => self.rules.map(|rules| text_or_file(rules, streams)).transpose()?,
         };
-        // A failed command before a pipe, or a variable that isn't set, must not take all rights away.
-        if rules.as_ref().is_some_and(|rules| rules.trim().is_empty()) {
-            return Err(Failure::Usage(
-                "the rules are empty; for a policy without rules, give a comment such as '# none'".to_owned(),
-            ));
-        }
-        set(&mut policy.rules, rules.map(Some));
+        set(&mut policy.rules, checked_rules(rules)?.map(Some));
         set(&mut policy.description, self.description);
         set_list(&mut policy.datacenters, self.valid_datacenter);
         Ok(())
     }
+}
+
+/// A failed command before a pipe, or a variable that isn't set, must not take all rights away.
+fn checked_rules(rules: Option<String>) -> Result<Option<String>, Failure> {
+    if rules.as_ref().is_some_and(|rules| rules.trim().is_empty()) {
+        return Err(Failure::Usage(
+            "the rules are empty; for a policy without rules, give a comment such as '# none'".to_owned(),
+        ));
+    }
+    Ok(rules)
 }
 
 #[derive(Args, Debug)]
@@ -134,6 +138,12 @@ pub(super) struct Token {
     /// Role, by name or ID; may be repeated
     #[arg(long = "role", aliases = ["role-name", "role-id"], value_name = "ROLE")]
     roles: Vec<String>,
+    /// Team to which the token belongs. It gets all rights of the team, unless --rules narrows them
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["policies", "roles", "services", "nodes"])]
+    team: Option<String>,
+    /// Rules of a team's token, as for a policy, or @FILE
+    #[arg(long, conflicts_with_all = ["policies", "roles", "services", "nodes"])]
+    rules: Option<String>,
     /// Time after which a new token expires, such as 10m, 1h or 30d [default: never]
     #[arg(long, alias = "expires-ttl", value_parser = lifetime, value_name = "TIME")]
     ttl: Option<Duration>,
@@ -151,19 +161,33 @@ impl Definition for Token {
     const KIND: ObjectKind = ObjectKind::Token;
     const COMMAND: &'static str = "token";
     const HEADER: &'static [&'static str] =
-        &["ACCESSOR", "POLICIES", "ROLES", "EXPIRES", "DESCRIPTION", "CREATOR"];
-    const OPTIONAL: &'static [&'static str] = &["ROLES", "CREATOR", "POLICIES"];
+        &["ACCESSOR", "POLICIES", "ROLES", "TEAM", "EXPIRES", "DESCRIPTION", "CREATOR"];
+    const OPTIONAL: &'static [&'static str] = &["ROLES", "TEAM", "CREATOR", "POLICIES"];
 
     fn cells(token: model::Token) -> Vec<String> {
         let expires = token.expiration_time.map_or_default(moment::rfc3339);
-        vec![token.accessor_id, names(token.policies), names(token.roles), expires, token.description]
+        vec![
+            token.accessor_id,
+            names(token.policies),
+            names(token.roles),
+            token.team,
+            expires,
+            token.description,
+        ]
     }
 
     fn has_content(&self) -> bool {
-        self.links.has_content() || !self.roles.is_empty()
+        self.links.has_content() || !self.roles.is_empty() || self.team.is_some() || self.rules.is_some()
     }
 
-    fn apply(self, token: &mut model::Token, _: &mut Streams<'_>) -> Result<(), Failure> {
+    fn apply(self, token: &mut model::Token, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let rules = self.rules.map(|rules| text_or_file(rules, streams)).transpose()?;
+        set(&mut token.team_rules, checked_rules(rules)?.map(Some));
+        // An empty name, as of a variable that isn't set, must not make a token outside of the team.
+        if self.team.as_ref().is_some_and(String::is_empty) {
+            return Err(Failure::Usage("--team is empty; spine team list shows the teams".to_owned()));
+        }
+        set(&mut token.team, self.team);
         let Role { policies, services, nodes, description } = self.links;
         set_list(&mut token.policies, links(&policies));
         set_list(&mut token.service_identities, services);
@@ -434,18 +458,18 @@ impl Definition for Query {
 }
 
 /// Sets a field if its option is given.
-fn set<T>(field: &mut T, option: Option<T>) {
+pub(super) fn set<T>(field: &mut T, option: Option<T>) {
     if let Some(value) = option {
         *field = value;
     }
 }
 
 /// The same for an option that may be repeated.
-fn set_list<T>(field: &mut Vec<T>, values: Vec<T>) {
+pub(super) fn set_list<T>(field: &mut Vec<T>, values: Vec<T>) {
     set(field, Some(values).filter(|values| !values.is_empty()));
 }
 
-fn links(texts: &[String]) -> Vec<Link> {
+pub(super) fn links(texts: &[String]) -> Vec<Link> {
     texts.iter().map(|text| Link::to(text)).collect()
 }
 

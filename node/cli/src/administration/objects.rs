@@ -1,4 +1,4 @@
-//! `list`, `show`, `write` and `delete`, which are the same for policies, roles, tokens, auth methods, binding
+//! `list`, `show`, `write` and `delete`, which are the same for teams, policies, roles, tokens, auth methods, binding
 //! rules and prepared queries. [`definitions`](super::definitions) has what differs.
 
 use std::{
@@ -144,13 +144,16 @@ impl<D: Definition> Objects<D> {
         match self.command {
             Command::List => {
                 let objects = client.objects().list(D::KIND).await?;
-                let rows: Vec<_> = objects.iter().map(Listed::<D>::new).collect();
+                let mut rows: Vec<_> = objects.iter().map(Listed::<D>::new).collect();
+                if D::KIND == ObjectKind::Team {
+                    rows.sort_by(|one, other| one.cells.cmp(&other.cells));
+                }
                 Ok(print::rows(streams, format, &rows)?)
             }
             Command::Show(target) => {
                 let name = target.required::<D>()?;
                 let object = client.objects().get(D::KIND, &name).await?;
-                let content = content(&object.ok_or_else(missing::<D>)?);
+                let content = with_status(&object.ok_or_else(missing::<D>)?, format == Format::Table);
                 print::result(streams, format, &content, |streams| show(streams, &content))
             }
             Command::Write(write) => write.run(&client, streams, format).await,
@@ -408,12 +411,20 @@ fn content(object: &v1::Object) -> Value {
     Value::Object(serde_json::from_str(&object.json).unwrap_or_default())
 }
 
+fn with_status(object: &v1::Object, is_for_people: bool) -> Value {
+    let mut fields = content(object);
+    if let Some(status) = &object.team {
+        super::team::add_status(&mut fields, status, is_for_people);
+    }
+    fields
+}
+
 /// Prints an object for people: its fields that say something, and then the rules of a policy.
 fn show(streams: &mut Streams<'_>, content: &Value) -> std::io::Result<()> {
     let mut facts = Vec::new();
     add_facts(&mut facts, "", content);
     print::rows(streams, Format::Table, &facts)?;
-    if let Some(rules) = content["Rules"].as_str() {
+    if let Some(rules) = content["Rules"].as_str().or(content["TeamRules"].as_str()) {
         writeln!(streams.out)?;
         for line in rules.lines() {
             let printable = |c: char| if c.is_control() && c != '\t' { '·' } else { c };
@@ -427,7 +438,7 @@ fn add_facts(facts: &mut Vec<Fact>, path: &str, object: &Value) {
     let mut fields: Vec<_> = object.as_object().into_iter().flatten().collect();
     fields.sort_by_key(|(name, _)| !["AccessorID", "ID", "Name"].contains(&name.as_str()));
     for (name, value) in fields {
-        if path.is_empty() && (name == "Rules" || FOR_PROGRAMS.contains(&name.as_str())) {
+        if path.is_empty() && (name.ends_with("Rules") || FOR_PROGRAMS.contains(&name.as_str())) {
             continue;
         }
         if value.is_object() {
@@ -471,8 +482,9 @@ impl<D: Definition> Listed<D> {
     fn new(object: &v1::Object) -> Self {
         let mut cells = D::cells(stored(object).unwrap_or_default().object);
         cells.extend((D::KIND == ObjectKind::Token).then(|| object.creator.clone()));
+        cells.extend(object.team.as_ref().map(|team| spine_core::ByteSize(team.used_bytes).to_string()));
         Self {
-            content: content(object),
+            content: with_status(object, false),
             cells: cells.iter().map(|cell| one_line(cell)).collect(),
             kind: PhantomData,
         }

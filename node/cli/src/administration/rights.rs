@@ -39,16 +39,27 @@ struct Identity {
     auth_method: String,
     policies: Vec<String>,
     roles: Vec<String>,
+    teams: Vec<String>,
     expires: Option<String>,
     rules: Vec<String>,
 }
 
 impl Whoami {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let v1::WhoAmIResponse { kind, name, description, policies, roles, auth_method, expires_ms, rules } =
-            self.connection.client(streams).await?.governance.who_am_i().await?;
+        let v1::WhoAmIResponse {
+            kind,
+            name,
+            description,
+            policies,
+            roles,
+            auth_method,
+            expires_ms,
+            rules,
+            teams,
+        } = self.connection.client(streams).await?.governance.who_am_i().await?;
         let expires = expires_ms.map(|time| WallTime(time).to_string());
-        let identity = Identity { kind, name, description, auth_method, policies, roles, expires, rules };
+        let identity =
+            Identity { kind, name, description, auth_method, policies, roles, teams, expires, rules };
         print_report(streams, self.printing.output, &identity)
     }
 }
@@ -62,6 +73,7 @@ impl Report for Identity {
             ("auth method", &self.auth_method),
             ("policies", &self.policies.join(", ")),
             ("roles", &self.roles.join(", ")),
+            ("teams", &self.teams.join(", ")),
             ("expires", &self.expires.clone().unwrap_or_default()),
         ]);
         facts.extend(self.rules.iter().map(|rule| Fact::new("rule", rule)));

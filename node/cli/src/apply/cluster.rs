@@ -93,7 +93,12 @@ async fn holders(client: &Client) -> Result<Vec<(ItemId, Holder)>, Error> {
         found.extend(links.iter().map(|link| (ItemId::new(kind, &link.name), holder.clone())));
     };
     for role in client.objects().list(ObjectKind::Role).await?.iter().filter_map(stored::<Role>) {
-        add(Kind::Policy, &role.object.policies, Holder::Item(ItemId::new(Kind::Role, &role.object.name)));
+        let Role { id, name, policies, .. } = role.object;
+        // The role of a team has the same ID as its first policy.
+        let team =
+            name.strip_prefix("team-").filter(|_| policies.first().is_some_and(|policy| policy.id == id));
+        let item = team.map_or_else(|| ItemId::new(Kind::Role, &name), |team| ItemId::new(Kind::Team, team));
+        add(Kind::Policy, &policies, Holder::Item(item));
     }
     // The token of a login gets its rights anew at the next one.
     let tokens = client.objects().list(ObjectKind::Token).await?;

@@ -13,7 +13,9 @@ use spine_core::{Command, ConfigEntry, ConfigKind, ConfigUpdate, Guard, limits, 
 use spine_model::{
     Ignored, Reader, config_entry,
     names::folded,
-    objects::{self, AuthMethod, BindingRule, Link, MethodConfig, Policy, PreparedQuery, Role, is_uuid},
+    objects::{
+        self, AuthMethod, BindingRule, Link, MethodConfig, Policy, PreparedQuery, Role, Team, is_uuid,
+    },
     syntax::Object,
 };
 
@@ -126,12 +128,14 @@ fn define(
             named(kind, ObjectKind::Policy, policy)?
         }
         Kind::Role => {
-            block.members.iter_mut().for_each(|member| objects::expand_links(member, Link::named));
-            let (mut role, _) = fields::read::<Role>(block)?;
-            for link in role.policies.iter_mut().filter(|link| !link.name.is_empty()) {
-                link.id.clear();
-            }
+            let mut role = with_links::<Role>(block)?;
+            by_names(&mut role.policies);
             named(kind, ObjectKind::Role, role)?
+        }
+        Kind::Team => {
+            let mut team = with_links::<Team>(block)?;
+            by_names(&mut team.policies);
+            named(kind, ObjectKind::Team, team)?
         }
         Kind::AuthMethod => {
             let (mut method, _) = fields::read::<AuthMethod<MethodConfig>>(block)?;
@@ -142,6 +146,17 @@ fn define(
             named(kind, ObjectKind::PreparedQuery, fields::read::<PreparedQuery>(block)?.0)?
         }
     }])
+}
+
+/// Reads an object whose links to policies may be bare names.
+fn with_links<T: DeserializeOwned + Default>(mut block: Object) -> Result<T, WrongItem> {
+    block.members.iter_mut().for_each(|member| objects::expand_links(member, Link::named));
+    Ok(fields::read(block)?.0)
+}
+
+/// Drops the exported ids of the links that have names.
+fn by_names(links: &mut [Link]) {
+    links.iter_mut().filter(|link| !link.name.is_empty()).for_each(|link| link.id.clear());
 }
 
 /// Checks the texts of a configuration, for which the cluster's error would name no field, and joins the blocks
@@ -235,7 +250,8 @@ impl Item {
         let Content::Object(_, fields) = &self.content else {
             return Vec::new();
         };
-        if let (Kind::Role, Some(role)) = (self.id.kind, read::<Role>(fields)) {
+        // A team names its policies as a role does.
+        if let (Kind::Role | Kind::Team, Some(role)) = (self.id.kind, read::<Role>(fields)) {
             let named = role.policies.iter().filter(|link| !link.name.is_empty());
             return named.map(|link| ItemId::new(Kind::Policy, &link.name)).collect();
         }

@@ -329,7 +329,7 @@ impl Step<'_> {
             }
             _ if self.after.is_some() => Vec::new(),
             Kind::PreparedQuery => vec![write(Resource::Query, name)],
-            Kind::Policy | Kind::Role | Kind::Token | Kind::AuthMethod | Kind::BindingRule => {
+            Kind::Policy | Kind::Team | Kind::Role | Kind::Token | Kind::AuthMethod | Kind::BindingRule => {
                 vec![Need::unnamed(Access::Write, Resource::Governance)]
             }
         }

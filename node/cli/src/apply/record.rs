@@ -70,8 +70,10 @@ impl SetName {
 
     /// Decodes a key of another set.
     pub(super) fn decode_foreign(&self, row: &v1::KeyValue) -> Option<(ItemId, Record)> {
-        let (set, _) = str::from_utf8(&row.key).ok()?.strip_prefix(PREFIX)?.split_once('/')?;
-        Self(set.to_owned()).decode(row).filter(|_| set != self.0)
+        let name = str::from_utf8(&row.key).ok()?.strip_prefix(PREFIX)?;
+        let mut sets = name.match_indices('/').take(2).map(|(end, _)| &name[..end]);
+        let (set, record) = sets.find_map(|set| Some((set, Self(set.to_owned()).decode(row)?)))?;
+        (set != self.0).then_some(record)
     }
 }
 
@@ -79,10 +81,16 @@ impl FromStr for SetName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-        let is_valid = is_plain && (1..=128).contains(&text.len());
-        is_valid
-            .then(|| Self(text.to_owned()))
-            .ok_or("the name of a set has 1 to 128 letters, digits and . _ -")
+        let is_plain = |part: &str| {
+            !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        };
+        match text.split_once('/') {
+            // Its records would be those of the set with the first part as its name.
+            Some((_, part)) if Kind::parse(part).is_some() => {
+                Err("the name of a set doesn't end with a kind of items")
+            }
+            _ if text.len() <= 128 && text.splitn(2, '/').all(is_plain) => Ok(Self(text.to_owned())),
+            _ => Err("the name of a set has 1 to 128 letters, digits and . _ -, and may begin with TEAM/"),
+        }
     }
 }

@@ -9,7 +9,7 @@ use spine_core::{
 
 use crate::print::Row;
 
-/// Record as a row, with the name of its author. That is no part of the record, whose hash covers all its fields.
+/// Record as a row, with its sentence. That is no part of the record, whose hash covers all its fields.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub(super) struct RecordRow(pub(super) ReadableRecord, #[serde(skip)] String);
@@ -22,6 +22,7 @@ impl From<v1::AuditRecord> for RecordRow {
                 time: WallTime(record.time_ms).to_string(),
                 time_ms: record.time_ms,
                 principal: record.principal,
+                principal_name: record.principal_name,
                 credentials: record.credentials,
                 authority: record.authority,
                 expires_ms: record.expires_ms,
@@ -33,7 +34,7 @@ impl From<v1::AuditRecord> for RecordRow {
                 previous: hex::encode(record.previous_hash),
                 hash: hex::encode(record.hash),
             },
-            record.author_name,
+            record.text,
         )
     }
 }
@@ -49,32 +50,21 @@ fn item(item: v1::AuditedItem) -> ReadableItem {
 }
 
 impl Row for RecordRow {
-    const HEADER: &'static [&'static str] =
-        &["INDEX", "TIME", "PRINCIPAL", "CREDENTIAL", "COMMAND", "CHANGED"];
-    const OPTIONAL: &'static [&'static str] = &["CREDENTIAL", "INDEX", "COMMAND"];
+    const HEADER: &'static [&'static str] = &["INDEX", "TIME", "CREDENTIAL", "COMMAND", "CHANGE"];
+    const OPTIONAL: &'static [&'static str] = &["COMMAND", "CREDENTIAL", "INDEX"];
 
     fn cells(&self) -> Vec<String> {
-        let record = &self.0;
-        let principal = match &*record.principal {
-            _ if record.by_cluster => "the cluster",
-            // `--principal` takes the name of an operator, but not the description of a token.
-            _ if record.authority.is_none() && self.1.starts_with("operator ") => &self.1,
-            "" => "unknown",
-            principal => principal,
-        };
-        let kind = |id: &String| id.split(':').next().unwrap_or_default().to_owned();
-        let credential = record.credentials.first().map_or_default(kind);
-        let items: Vec<_> = record.items.iter().map(ToString::to_string).collect();
-        vec![
-            record.index.to_string(),
-            record.time.clone(),
-            principal.to_owned(),
-            match &record.authority {
-                Some(authority) => format!("{credential} of {authority}"),
-                None => credential,
-            },
-            record.command.clone(),
-            items.join(", "),
-        ]
+        let Self(record, sentence) = self;
+        // Several credentials may have the same name. The beginning of the id tells them apart.
+        let credential = record.credentials.first().and_then(|id| id.split_once(':'));
+        let credential = credential.map_or_default(|(kind, id)| match &record.authority {
+            Some(authority) => format!("{kind} of {authority}"),
+            None => format!("{kind} {}", &id[..id.floor_char_boundary(8)]),
+        });
+        // A server of release 0.7 sends no sentence.
+        let items = || record.items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let change =
+            if sentence.is_empty() { format!("{}: {}", record.principal, items()) } else { sentence.clone() };
+        vec![record.index.to_string(), record.time.clone(), credential, record.command.clone(), change]
     }
 }

@@ -25,6 +25,9 @@ use crate::{
     progress,
 };
 
+const PARTIAL: &str =
+    "only whole records can be verified, and reading those needs the right to read governance";
+
 /// Options of `spine audit verify`.
 #[derive(Args, Debug)]
 pub(super) struct Verify {
@@ -91,6 +94,9 @@ impl Verify {
             let mut from = 0;
             loop {
                 let page = audit.page(v1::AuditFilter::default(), from).await?;
+                if page.restricted {
+                    return Err(Failure::GuardFailed(PARTIAL.into()));
+                }
                 for record in page.records {
                     verification.add(&RecordRow::from(record).0).map_err(broken)?;
                 }
@@ -114,10 +120,14 @@ fn read(path: &Path, verification: &mut Verification) -> Result<(), Failure> {
     let mut file = BufReader::new(File::open(path).map_err(unreadable)?);
     let lines = std::iter::from_fn(|| spine_file::read_line(&mut file, SMALL_FILE_BYTES_MAX).transpose());
     for (number, line) in lines.enumerate() {
-        let record = serde_json::from_slice(line.map_err(unreadable)?.trim_ascii_end()).map_err(|error| {
-            let place = format!("{}:{}", path.display(), number + 1);
-            Failure::Other(format!("{place}: this line is no audit record, or was changed: {error}"))
-        })?;
+        let record: ReadableRecord = serde_json::from_slice(line.map_err(unreadable)?.trim_ascii_end())
+            .map_err(|error| {
+                let place = format!("{}:{}", path.display(), number + 1);
+                Failure::Other(format!("{place}: this line is no audit record, or was changed: {error}"))
+            })?;
+        if number == 0 && record.hash.bytes().all(|digit| digit == b'0') {
+            return Err(Failure::Other(format!("{} has no hashes: {PARTIAL}", path.display())));
+        }
         verification.add(&record).map_err(broken)?;
     }
     Ok(())

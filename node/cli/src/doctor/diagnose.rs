@@ -139,15 +139,7 @@ fn some_of(names: &[String], count: u64) -> String {
 
 /// Formats a number of bytes for people.
 pub(super) fn size(bytes: u64) -> String {
-    const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    let unit = UNITS.iter().find(|(_, shift)| bytes >> shift > 0);
-    unit.map_or_else(
-        || format!("{bytes} B"),
-        |(unit, shift)| {
-            let tenths = (u128::from(bytes) * 10) >> shift;
-            format!("{}.{} {unit}", tenths / 10, tenths % 10)
-        },
-    )
+    spine_core::ByteSize(bytes).to_string()
 }
 
 #[cfg(test)]

@@ -246,10 +246,14 @@ impl Departure {
         let count = described.tokens_total - ended.tokens.len() as u64;
         if !ending.tokens && count > 0 {
             for token in described.tokens.iter().filter(|it| !ended.tokens.contains(it)).take(TOKENS_NAMED) {
-                let (policies, description) = (token.policies.join(", "), &token.description);
+                let rights = match &*token.team {
+                    "" => format!("policies: {}", token.policies.join(", ")),
+                    team => format!("it belongs to the team {team}"),
+                };
+                let description = &token.description;
                 writeln!(
                     streams.err,
-                    "warning: {name} has made the token {} ({description:?}; policies: {policies})",
+                    "warning: {name} has made the token {} ({description:?}; {rights})",
                     token.accessor
                 )?;
             }

@@ -19,6 +19,8 @@ pub(super) struct History {
     /// Number of revisions to show, the newest first
     #[arg(long, default_value_t = 50, value_name = "N")]
     limit: usize,
+    #[command(flatten)]
+    filter: crate::audit::ChangeFilter,
 }
 
 /// Everything that the cluster keeps of a prefix's history.
@@ -37,7 +39,8 @@ impl History {
         format: Format,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let Revisions { all, compacted, .. } = Revisions::read(client, &self.prefix).await?;
+        let Revisions { mut all, compacted, .. } = Revisions::read(client, &self.prefix).await?;
+        all.retain(|revision| self.filter.accepts(&revision.author, revision.time_ms));
         let rows: Vec<_> = all.iter().rev().take(self.limit).map(RevisionRow::from).collect();
         print::rows(streams, format, &rows)?;
         if all.len() > rows.len() {
@@ -94,6 +97,7 @@ struct RevisionRow {
     written: u64,
     deleted: u64,
     first_key: String,
+    text: String,
 }
 
 impl From<&v1::KeyRevision> for RevisionRow {
@@ -105,22 +109,18 @@ impl From<&v1::KeyRevision> for RevisionRow {
             written: row.written,
             deleted: row.deleted,
             first_key: String::from_utf8_lossy(&row.first_key).into_owned(),
+            text: row.text.clone(),
         }
     }
 }
 
 impl Row for RevisionRow {
-    const HEADER: &'static [&'static str] = &["REVISION", "TIME", "AUTHOR", "CHANGES"];
+    const HEADER: &'static [&'static str] = &["REVISION", "TIME", "CHANGE"];
 
     fn cells(&self) -> Vec<String> {
-        let changes = match (self.written, self.deleted) {
-            (1, 0) => self.first_key.clone(),
-            (0, 1) => format!("{} deleted", self.first_key),
-            (written, 0) => format!("{written} written"),
-            (0, deleted) => format!("{deleted} deleted"),
-            (written, deleted) => format!("{written} written, {deleted} deleted"),
-        };
-        vec![self.revision.to_string(), self.time.clone().unwrap_or_default(), self.author.clone(), changes]
+        // A server of release 0.7 sends no sentence.
+        let change = if self.text.is_empty() { &self.first_key } else { &self.text };
+        vec![self.revision.to_string(), self.time.clone().unwrap_or_default(), change.clone()]
     }
 }
 

@@ -83,13 +83,17 @@ fn items_of(state: &State, kind: Kind) -> Vec<Value> {
     let policy = |id: &str| builtin::policy(tables, id);
     match kind {
         Kind::Policy => {
-            let own = tables
-                .policies()
-                .iter()
-                .filter(|(id, _)| !spine_core::access::BUILTIN_POLICIES.iter().any(|(it, _)| **it == ***id));
+            let is_builtin = |id: &str| spine_core::access::BUILTIN_POLICIES.iter().any(|(it, _)| *it == id);
+            let own =
+                tables.policies().iter().filter(|(id, _)| !is_builtin(id) && !tables.teams().contains(id));
             own.map(|(_, row)| json!(shown::policy(row).object)).collect()
         }
-        Kind::Role => tables.roles().iter().map(|(_, row)| json!(shown::role(row, policy).object)).collect(),
+        // A team makes its policy and its role itself.
+        Kind::Team => tables.teams().iter().map(|(_, row)| json!(shown::team(row, tables).object)).collect(),
+        Kind::Role => {
+            let own = tables.roles().iter().filter(|(id, _)| !tables.teams().contains(id));
+            own.map(|(_, row)| json!(shown::role(row, policy).object)).collect()
+        }
         Kind::AuthMethod => {
             tables.auth_methods().iter().map(|(_, row)| json!(shown::auth_method(row).object)).collect()
         }

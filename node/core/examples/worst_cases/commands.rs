@@ -127,6 +127,12 @@ cases! { f:
         records: limits::AUDIT_RECORDS_MIN as u64,
         age: limits::AUDIT_AGE_MIN,
     }))],
+    Audit => [f.many("first reads", |version| {
+        let (name, reader) = ("n".repeat(limits::NAME_BYTES_MAX).into(), spine_core::access::RequestAuthor::default());
+        let (written, wall) = (spine_core::Index(0), WallTime(0));
+        let read = spine_core::audit::SecretRead { name, version: version as u64, written, reader, wall };
+        Command::Audit(spine_core::audit::AuditUpdate::Read(read).into())
+    })],
     Secret => [secrets(f)],
     PreparedQuery => [f.many("template with most references", template)],
     ConfigEntry => config_entries(f),

@@ -59,6 +59,8 @@ tagged_fields! {
         peer: Option<Arc<str>> => Peer,
         /// True if a server of the cluster made the request itself. Such a request needs no rights.
         is_cluster: bool => IsCluster,
+        /// Name for people at the time of the request. Only audit records have it, since level 11.
+        name: Arc<str> => Name,
     }
 }
 

@@ -49,6 +49,20 @@ impl RuleSet {
         Self::new(kept.into_iter().flat_map(|(resource, names, allowed)| rules_for(resource, names, allowed)))
     }
 
+    /// These rules as far as a ceiling allows them. A set that stays within it keeps its form.
+    ///
+    /// # Errors
+    /// As for [`narrowed`](Self::narrowed).
+    pub(super) fn within(self, ceiling: &Self) -> Result<Self, Rejection> {
+        if self.excess(ceiling).is_none() {
+            Ok(self)
+        } else if ceiling.excess(&self).is_none() {
+            Ok(ceiling.clone())
+        } else {
+            self.narrowed(ceiling)
+        }
+    }
+
     /// Intervals of names in which neither set has more than one deciding rule.
     fn intervals(&self, other: &Self) -> Vec<(Resource, KeyRange)> {
         let mut starts: Vec<(Resource, &Bytes)> = self.starts().chain(other.starts()).collect();

@@ -97,6 +97,12 @@ tagged_fields! {
         spelled_accessor: Option<Arc<str>> => SpelledAccessor,
         /// Creator. The core sets it. Since level 9.
         creator: Option<super::Creator> => Creator,
+        /// Id of the team to which it belongs. Since level 11, like the following.
+        team: Option<Arc<str>> => Team,
+        /// Rules of a team's token as the client wrote them.
+        text: Arc<str> => Text,
+        /// Rules of a team's token, which count as far as the team has them. `None`: all that the team has.
+        rules: Option<RuleSet> => Rules,
     }
 }
 

@@ -12,6 +12,7 @@ mod logins;
 mod people;
 mod root;
 mod signers;
+mod teams;
 mod tokens;
 mod update;
 mod users;
@@ -21,8 +22,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use self::expiry::FormerFloor;
-pub use self::people::Creator;
+use self::{expiry::FormerFloor, teams::Teams};
+pub use self::{people::Creator, teams::Amount};
 use super::{
     AccessSettings, AuthMethod, Authority, BindingRule, Policy, Revocation, Role, SecretHash, Token, User,
     UserRole,
@@ -98,6 +99,7 @@ pub struct Governance {
     /// Auth revision before which all logins of users are void.
     logins_from: u64,
     pub(crate) identities: Identities,
+    pub(crate) teams: Teams,
 }
 
 tagged_fields! {

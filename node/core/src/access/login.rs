@@ -151,6 +151,9 @@ impl Token {
             origin: self.origin.clone(),
             spelled_accessor: self.spelled_accessor.clone(),
             creator: self.creator.clone(),
+            team: self.team.clone(),
+            text: self.text.clone(),
+            rules: self.rules.clone(),
             ..*self
         }
     }

@@ -39,6 +39,7 @@ mod rule_set;
 mod rules_origin;
 mod stale;
 mod steps;
+mod team;
 mod template;
 
 pub(crate) use self::owner::Owner;
@@ -54,7 +55,7 @@ pub use self::{
     decision::{Decision, Reason, Refusal},
     discovery::PublicDiscovery,
     etcd::{AuthChange, Permission, PermissionKind, ROOT, RoleChange, User, UserChange, UserLogin, UserRole},
-    governance::{Creator, Governance, GovernanceRow, GovernanceTable},
+    governance::{Amount, Creator, Governance, GovernanceRow, GovernanceTable},
     login::{
         AuthMethod, AuthMethodKind, BindingKind, BindingRule, BoundIdentity, Login, LoginSecret, TokenOrigin,
     },
@@ -71,5 +72,6 @@ pub use self::{
     rule_set::{RuleSet, Verdict},
     rules_origin::RulesOrigin,
     stale::Stale,
+    team::Team,
     template::{PolicyTemplate, TemplatedPolicy},
 };

@@ -10,6 +10,7 @@
 
 mod catalog;
 mod lease;
+mod team;
 
 use std::collections::BTreeSet;
 
@@ -48,9 +49,9 @@ pub fn renewal_needs(renewal: &Renewal, state: &State) -> Vec<Need> {
 
 fn secret_need(update: &SecretUpdate) -> Need {
     match update {
-        SecretUpdate::Put(SecretPut { name, .. }) | SecretUpdate::Delete(SecretDelete { name, .. }) => {
-            Need::named(Access::Write, Resource::Secret, name)
-        }
+        SecretUpdate::Put(SecretPut { name, .. })
+        | SecretUpdate::Delete(SecretDelete { name, .. })
+        | SecretUpdate::Destroy { name, .. } => Need::named(Access::Write, Resource::Secret, name),
         SecretUpdate::AddDataKey(_) | SecretUpdate::ResealDataKey(_) | SecretUpdate::ResealCaRoot(_) => {
             Need::unnamed(Access::Write, Resource::Operator)
         }
@@ -160,8 +161,12 @@ impl<'a> Needs<'a> {
             Command::Governance(update)
                 if matches!(update.change, GovernanceChange::Bootstrap(_) | GovernanceChange::LogOut(_)) => {}
             Command::Governance(update) if self.is_by_signer(&update.change) => {}
+            Command::Governance(update)
+                if self
+                    .author
+                    .is_some_and(|author| self.state.governance().is_by_member(&update.change, author)) => {}
             // A snapshot has keys of everybody.
-            Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
+            Command::Governance(_) | Command::AuditKeep(_) | Command::Audit(_) | Command::KeysRestore(_) => {
                 self.add(Need::unnamed(Access::Write, Resource::Governance));
             }
             Command::RestoreStep(step) => {
@@ -307,9 +312,7 @@ impl<'a> Needs<'a> {
     fn add_prepared_query(&mut self, update: &PreparedQueryUpdate) {
         let before = self.state.stored().queries.get(update.id());
         let queries = before.map(|row| &row.content).into_iter().chain(update.query());
-        for name in queries.filter_map(PreparedQuery::governed_name) {
-            self.add(Need::named(Access::Write, Resource::Query, name));
-        }
+        queries.for_each(|query| self.add_query_names(query));
     }
 
     /// Adds the needs for an entry. Whoever sends a service's requests to others must be allowed to know
@@ -321,7 +324,7 @@ impl<'a> Needs<'a> {
         }
         if let Some(entry) = change.entry() {
             for service in entry.destinations() {
-                self.add(Need::named(Access::Read, Resource::Service, service));
+                self.add_destination(&entry.name, service);
             }
         }
     }

@@ -48,11 +48,20 @@ impl NamePattern {
     }
 
     /// First name in byte order that the pattern can match.
-    pub(super) fn first(&self) -> &Bytes {
+    pub(crate) fn first(&self) -> &Bytes {
         match self {
             Self::Exact(name) => name,
             Self::Prefix(prefix) => prefix,
             Self::Range(range) => &range.start,
+        }
+    }
+
+    /// Names as an interval.
+    pub(crate) fn range(&self) -> KeyRange {
+        match self {
+            Self::Exact(name) => KeyRange::one(name.clone()),
+            Self::Prefix(prefix) => KeyRange::prefix(prefix.clone()),
+            Self::Range(range) => range.clone(),
         }
     }
 

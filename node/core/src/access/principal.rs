@@ -42,7 +42,7 @@ impl Principal {
             expires: self.expires,
             dialect,
             peer,
-            is_cluster: false,
+            ..RequestAuthor::default()
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::{Access, Mode, NamePattern, Need, PublicDiscovery, Resource, RuleSet, Secrecy};
+use super::{Access, CredentialId, Mode, NamePattern, Need, PublicDiscovery, Resource, RuleSet, Secrecy};
 use crate::{
     catalog::{Instance, Node},
     health::Check,
@@ -20,6 +20,8 @@ pub struct Reader<'a> {
     has_public_discovery: bool,
     /// Rules of the anonymous token, if public discovery applies to this answer.
     anonymous: Option<&'a RuleSet>,
+    /// Ids of the reader's credential. Only the answers about teams depend on them.
+    credentials: &'a [CredentialId],
     has_hidden: Cell<bool>,
 }
 
@@ -27,7 +29,34 @@ impl<'a> Reader<'a> {
     /// Creates a reader with the rules of a credential. Without rules it may read only what the mode leaves
     /// open.
     pub fn new(mode: Mode, rules: Option<&'a RuleSet>) -> Self {
-        Self { mode, rules, has_public_discovery: false, anonymous: None, has_hidden: Cell::new(false) }
+        Self {
+            mode,
+            rules,
+            has_public_discovery: false,
+            anonymous: None,
+            credentials: &[],
+            has_hidden: Cell::new(false),
+        }
+    }
+
+    /// Names the reader's credential, by which it may be a member of teams.
+    #[must_use]
+    pub fn with_credential(self, credentials: &'a [CredentialId]) -> Self {
+        Self { credentials, ..self }
+    }
+
+    pub(crate) fn credentials(&self) -> &'a [CredentialId] {
+        self.credentials
+    }
+
+    /// True if the reader's rules meet a need, whatever the mode leaves open.
+    pub(crate) fn has_right(&self, need: &Need) -> bool {
+        self.rules.is_some_and(|rules| rules.evaluate(need).allowed)
+    }
+
+    /// True if the reader may write at least one item.
+    pub(crate) fn writes_anything(&self) -> bool {
+        self.rules.is_some_and(|rules| rules.rules().iter().any(|rule| rule.allows(Access::Write)))
     }
 
     /// Makes it a reader in a cluster with public discovery, of an answer with this secrecy. `anonymous` are the rules
@@ -64,7 +93,7 @@ impl<'a> Reader<'a> {
 
     /// Reads with the rules of another credential. Notes if rows are left out.
     pub(crate) fn with_rules_of<T>(&self, rules: Option<&RuleSet>, read: impl FnOnce(&Reader<'_>) -> T) -> T {
-        let reader = Reader { rules, has_hidden: Cell::new(false), ..*self };
+        let reader = Reader { rules, credentials: &[], has_hidden: Cell::new(false), ..*self };
         let value = read(&reader);
         self.sees(!reader.has_hidden());
         value
@@ -84,11 +113,7 @@ impl<'a> Reader<'a> {
 
     /// Checks a need that public discovery doesn't meet.
     pub(crate) fn require_right(&self, need: Need) -> Result<(), Need> {
-        if !self.mode.requires(&need) || self.rules.is_some_and(|rules| rules.evaluate(&need).allowed) {
-            Ok(())
-        } else {
-            Err(need)
-        }
+        if !self.mode.requires(&need) || self.has_right(&need) { Ok(()) } else { Err(need) }
     }
 
     /// Checks the right to a config entry that every proxy needs. Any credential with a rule has it. Without public

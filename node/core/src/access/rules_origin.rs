@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, NodeIdentity, Permission, PolicyTemplate, ROOT, Reason,
-    Rule, RuleSet, ServiceIdentity, Token, User,
+    Resource, Rule, RuleSet, ServiceIdentity, Team, Token, User,
     consul::{default_rules, derived_rules, is_builtin_policy, management_rules, read_only_rules},
 };
 use crate::id::Index;
@@ -22,6 +22,10 @@ pub struct RulesOrigin {
     /// Index of the last change of these policies and user roles.
     changed: Index,
     allows_by_default: bool,
+    /// True if it has a team's policy, and public discovery doesn't show the URLs of services.
+    reads_urls: bool,
+    /// Rules of a team's token. All of the above are then those of the team, and only limit these.
+    team_token: Option<Vec<Rule>>,
 }
 
 impl Governance {
@@ -32,9 +36,13 @@ impl Governance {
         };
         let mut origin = RulesOrigin {
             allows_by_default: self.settings().content.tokens_allow_by_default,
+            team_token: token.team.as_ref().map(|_| match &token.rules {
+                Some(own) => own.rules().to_vec(),
+                None => management_rules().collect(),
+            }),
             ..RulesOrigin::default()
         };
-        let roles = token.roles.iter().filter_map(|id| self.roles().get(id));
+        let roles = token.roles.iter().chain(&token.team).filter_map(|id| self.roles().get(id));
         for links in std::iter::once(&token.links).chain(roles.map(|role| &role.content.links)) {
             for id in &links.policies {
                 if is_builtin_policy(id) {
@@ -44,6 +52,8 @@ impl Governance {
                 {
                     origin.policies.insert(id.clone());
                     origin.changed = origin.changed.max(policy.modify_index);
+                    origin.reads_urls |=
+                        !self.settings().content.public_discovery && self.teams().contains(id);
                 }
             }
             let services = links.services.iter().filter(|identity| is_here(&identity.datacenters));
@@ -99,10 +109,19 @@ impl Governance {
         let roles = origin.user_roles.iter().filter_map(|name| self.user_roles().get(name));
         let permissions = roles.flat_map(|role| &role.content.permissions);
         rules.extend(permissions.map(Permission::rule));
+        rules.extend(origin.reads_urls.then(Team::rule_for_urls));
         rules.extend(derived_rules(&rules));
         if origin.allows_by_default {
             rules.extend(default_rules());
         }
-        RuleSet::new(rules).map(Arc::new).map_err(|_| Reason::TooManyRules)
+        let merged = match &origin.team_token {
+            None => RuleSet::new(rules),
+            Some(own) => {
+                // It creates no credential, whatever its team may do.
+                rules.retain(|rule| rule.resource != Resource::Governance);
+                RuleSet::new(rules).and_then(|team| RuleSet::new(own.iter().cloned())?.within(&team))
+            }
+        };
+        merged.map(Arc::new).map_err(|_| Reason::TooManyRules)
     }
 }

@@ -118,7 +118,7 @@ impl Governance {
         if !self.has_origin(&token.content) {
             return None;
         }
-        let roles = token.content.roles.iter().map(|id| {
+        let roles = token.content.roles.iter().chain(&token.content.team).map(|id| {
             self.roles().get(id).map_or(self.link_removed, |role| {
                 role.modify_index.max(self.links_changed(&role.content.links))
             })

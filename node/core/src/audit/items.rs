@@ -7,12 +7,13 @@
 use bytes::Bytes;
 
 use super::{
+    Rights,
     readable::to_hex,
     record::{ChangedItem, ItemKind, ItemRange},
 };
 use crate::{
     access::Governance,
-    command::{Command, GovernanceRowId, Operation, Request},
+    command::{Command, GovernanceRowId, Operation, Request, SecretUpdate},
     event::{Change, Event},
     id::InstanceKey,
     identity::{IdentityChange, IdentityRole},
@@ -46,8 +47,40 @@ pub(crate) fn changed_items(
     {
         found.add(ItemKind::Server, server.as_str(), false);
     }
-    found.exact.extend(found.ranges.into_iter().map(ChangedItem::simplified));
-    found.exact
+    if let Command::Secret(update) = &request.command
+        && let SecretUpdate::Destroy { version, .. } = **update
+        && !events.is_empty()
+    {
+        found.add(ItemKind::Version, &version.to_string(), true);
+    }
+    found.items()
+}
+
+/// Items that describe the row of a request that has changed rights, and outlast it: its name, its team, and the
+/// difference of its rights.
+pub(crate) fn describing_items(events: &[Event], before: &Rights, after: &Rights) -> Vec<ChangedItem> {
+    let mut added = Collector::default();
+    // Further events are consequences of the first one.
+    if let Some(Event { change, .. }) = events.first() {
+        if let Change::Governance(row) = change {
+            if let Some(name) = after.name(row).or_else(|| before.name(row)).filter(|name| !name.is_empty()) {
+                added.add(ItemKind::Name, shortened(name), false);
+            }
+            if let Some(team) = after.team(row).or_else(|| before.team(row)) {
+                added.add(ItemKind::Team, &team.name, false);
+            }
+        }
+        let (had, has) = (before.of(change), after.of(change));
+        for right in has.difference(&had).chain(had.difference(&has)) {
+            added.add(ItemKind::Right, shortened(right), had.contains(right));
+        }
+    }
+    added.items()
+}
+
+/// Beginning of a text that a record keeps.
+pub(crate) fn shortened(text: &str) -> &str {
+    &text[..text.floor_char_boundary(limits::AUDIT_TEXT_BYTES_MAX)]
 }
 
 /// Setting that a command of an operator changes. Such commands have no event that names it.
@@ -99,6 +132,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         | Command::Governance(_)
         | Command::Identity(_)
         | Command::Link(_)
+        | Command::Audit(_)
         | Command::Secret(_)
         | Command::PreparedQuery(_)
         | Command::ConfigEntry(_)
@@ -125,6 +159,11 @@ struct Collector {
 }
 
 impl Collector {
+    fn items(mut self) -> Vec<ChangedItem> {
+        self.exact.extend(self.ranges.into_iter().map(ChangedItem::simplified));
+        self.exact
+    }
+
     /// Other changes of a check name only its service or its node.
     fn add_maintenance(&mut self, change: &Change) {
         if let Change::Check(key, _, delta) = change

@@ -9,18 +9,29 @@
 //! ```
 //!
 //! Old records are dropped by number, age and size. The hash before the oldest one is kept, so that the rest
-//! can still be verified.
+//! can still be verified. Reads of secrets have a second trail (`reads.rs`). `visible.rs` says who sees which items.
 
 mod chain;
 mod items;
 mod readable;
+mod reads;
 mod record;
+mod rights;
 mod trail;
+mod visible;
 
 pub use self::{
     chain::{BrokenLink, ChainHash, ChainVerifier, LinkedRecord},
     readable::{ReadableItem, ReadableName, ReadableRecord},
+    reads::{AuditUpdate, ReadId, SecretRead},
     record::{AuditRecord, ChangedItem, ItemKind, ItemRange},
     trail::{AuditRetention, AuditTrail},
 };
-pub(crate) use self::{items::changed_items, readable::to_hex};
+pub(crate) use self::{
+    items::{changed_items, describing_items, shortened},
+    readable::to_hex,
+    reads::SecretReads,
+    rights::Rights,
+    trail::TrailBounds,
+    visible::AuditReader,
+};

@@ -32,6 +32,9 @@ pub struct ReadableRecord {
     /// Principal: the accessor id of a token, the name of a user, or the subject of a grant. Empty for a
     /// client without a valid credential.
     pub principal: String,
+    /// Name of the principal for people, at the time of the request. Records before level 11 have none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub principal_name: String,
     /// Ids of the credential: `token:ID`, `user:NAME`, `identity:ID:METHOD` for a JWT, or `grant:ID` for each
     /// block of a grant, in hexadecimal.
     pub credentials: Vec<String>,
@@ -140,6 +143,7 @@ impl From<&LinkedRecord> for ReadableRecord {
             time: wall.to_string(),
             time_ms: wall.0,
             principal: author.principal.to_string(),
+            principal_name: author.name.to_string(),
             credentials: author.credentials.iter().map(credential).collect(),
             authority: author.authority.as_deref().map(Into::into),
             expires_ms: author.expires.map(|time| time.0),
@@ -172,6 +176,7 @@ impl ReadableRecord {
     pub fn linked(&self) -> Option<LinkedRecord> {
         let mut author = RequestAuthor::new(dialect(&self.api)?, self.address.as_deref().map(Arc::from));
         author.principal = self.principal.as_str().into();
+        author.name = self.principal_name.as_str().into();
         author.credentials = self.credentials.iter().map(|id| parse_credential(id)).collect::<Option<_>>()?;
         author.authority = self.authority.as_deref().map(Arc::from);
         author.expires = self.expires_ms.map(WallTime);

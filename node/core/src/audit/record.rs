@@ -75,11 +75,19 @@ pub enum ItemKind {
     ConfigEntry,
     /// User event, by name.
     Event,
+    /// Right that the changed row has gained or lost, in words. Since level 11, like the following.
+    Right,
+    /// Version of the secret that was read or destroyed, by its number.
+    Version,
+    /// Team that was changed, or whose token was, by name.
+    Team,
+    /// Name or description of the first row of a governance table.
+    Name,
 }
 
 impl ItemKind {
     /// All kinds.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 17] = [
         Self::Key,
         Self::Service,
         Self::Instance,
@@ -93,6 +101,10 @@ impl ItemKind {
         Self::Query,
         Self::ConfigEntry,
         Self::Event,
+        Self::Right,
+        Self::Version,
+        Self::Team,
+        Self::Name,
     ];
 
     /// Name of the kind in every API.
@@ -111,6 +123,10 @@ impl ItemKind {
             Self::Query => "query",
             Self::ConfigEntry => "config_entry",
             Self::Event => "event",
+            Self::Right => "right",
+            Self::Version => "version",
+            Self::Team => "team",
+            Self::Name => "name",
         }
     }
 

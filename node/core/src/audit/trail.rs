@@ -35,6 +35,8 @@ tagged_fields! {
         newest: Index => Newest,
         /// Part of the records that is kept.
         retention: AuditRetention => Retention,
+        /// Bytes of records that fit the memory of the servers. Since level 11.
+        bound: Option<u64> => Bound,
     }
 }
 
@@ -50,7 +52,7 @@ pub(crate) struct AuditRow {
 }
 
 impl AuditRow {
-    fn record(&self) -> AuditRecord {
+    pub(super) fn record(&self) -> AuditRecord {
         codec::decode_row(&self.record).expect("a row is written by `append` or checked by `load`")
     }
 }
@@ -68,6 +70,14 @@ pub struct AuditRetention {
     pub records: u64,
     /// Greatest age of a record.
     pub age: Ttl,
+}
+
+/// Bounds of a trail at a cluster time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TrailBounds {
+    pub(crate) now: Time,
+    pub(crate) retention: AuditRetention,
+    pub(crate) bytes: u64,
 }
 
 impl Default for AuditRetention {
@@ -133,33 +143,36 @@ impl AuditTrail {
         self.scalars.retention = retention;
     }
 
-    /// Drops the records that are too many, too old or too large for a state with this quota, up to a number.
-    pub(crate) fn prune(&mut self, now: Time, quota: u64, budget: usize) {
-        for _ in 0..budget {
-            if !self.has_surplus(now, quota) {
-                break;
-            }
-            self.drop_oldest();
-        }
+    /// Encoded size of the records, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.records.bytes()
     }
 
-    fn has_surplus(&self, now: Time, quota: u64) -> bool {
-        let AuditRetention { records, age } = self.scalars.retention;
-        let bytes_max = limits::AUDIT_BYTES_MAX * quota / limits::STATE_BYTES_MAX;
-        let Some((_, oldest)) = self.records.iter().next() else {
-            return false;
-        };
-        self.records.len() as u64 > records
-            || self.records.bytes() > bytes_max
-            || now.since(oldest.time) > age
+    /// Bytes of records that fit the memory of the servers. `None` if no leader has said so.
+    pub fn bound(&self) -> Option<u64> {
+        self.scalars.bound
     }
 
-    fn drop_oldest(&mut self) {
-        let oldest = self.records.iter().next().map(|(index, row)| (*index, row.hash));
-        if let Some((index, hash)) = oldest {
-            self.records.remove(&index);
-            self.scalars.dropped = hash;
-        }
+    pub(crate) fn set_bound(&mut self, bytes: u64) {
+        self.scalars.bound = Some(bytes);
+    }
+
+    /// Greatest size of the records in a state with this quota, in bytes.
+    pub fn bytes_max(&self, quota: u64) -> u64 {
+        (limits::AUDIT_BYTES_MAX * quota / limits::STATE_BYTES_MAX)
+            .min(self.scalars.bound.unwrap_or(u64::MAX))
+    }
+
+    /// Drops the oldest record if there are too many, or it is too old, or they are too large.
+    pub(crate) fn drop_surplus(&mut self, bounds: TrailBounds) -> Option<Arc<AuditRow>> {
+        let TrailBounds { now, retention, bytes } = bounds;
+        let (index, oldest) = self.records.iter().next()?;
+        let has_surplus = self.records.len() as u64 > retention.records
+            || self.records.bytes() > bytes
+            || now.since(oldest.time) > retention.age;
+        let index = has_surplus.then_some(*index)?;
+        self.scalars.dropped = oldest.hash;
+        self.records.remove(&index)
     }
 
     pub(crate) fn scalars(&self) -> &AuditScalars {
@@ -170,9 +183,9 @@ impl AuditTrail {
         self.scalars = scalars;
     }
 
-    pub(crate) fn load(&mut self, index: Index, row: Arc<AuditRow>) -> Result<(), DecodeError> {
-        codec::decode_row::<AuditRecord>(&row.record)?;
+    pub(crate) fn load(&mut self, index: Index, row: Arc<AuditRow>) -> Result<AuditRecord, DecodeError> {
+        let record = codec::decode_row(&row.record)?;
         self.records.put(index, row);
-        Ok(())
+        Ok(record)
     }
 }

@@ -9,7 +9,7 @@ use super::Guard;
 use crate::{
     access::{
         AccessSettings, AuthChange, AuthMethod, Authority, BindingRule, Login, Policy, Role, RoleChange,
-        SecretHash, Token, User, UserChange, UserRole,
+        SecretHash, Team, Token, User, UserChange, UserRole,
     },
     feature::Feature,
     id::Index,
@@ -82,6 +82,10 @@ pub enum GovernanceChange {
     LogOut(SecretHash),
     /// Change users, their roles or the mode, with the conditions of etcd's API.
     Auth(AuthChange),
+    /// Create or replace a team, with its policy and its role. Since level 11, like the following.
+    SetTeam(Team),
+    /// Remove a team, by id, with its policy, its role and its tokens. Its data stays.
+    RemoveTeam(Arc<str>),
 }
 
 /// Revocation of grants.
@@ -134,6 +138,8 @@ pub enum GovernanceRowId {
     Identity(Arc<str>),
     /// CA of the cluster, with the former servers that know its keys.
     ClusterCa,
+    /// Team, by id. It stands for its policy and its role, too. Since level 11.
+    Team(Arc<str>),
 }
 
 impl GovernanceRowId {
@@ -154,6 +160,7 @@ impl GovernanceRowId {
             Self::Invitation(_) => "invitation",
             Self::Identity(_) => "identity",
             Self::ClusterCa => "cluster ca",
+            Self::Team(_) => "team",
         }
     }
 
@@ -175,6 +182,7 @@ impl GovernanceRowId {
             | Self::AuthMethod(id)
             | Self::Invitation(id)
             | Self::Identity(id)
+            | Self::Team(id)
             | Self::BindingRule(id) => id.as_bytes(),
             Self::Revocation(id) => id,
         }
@@ -206,6 +214,7 @@ impl GovernanceChange {
             Self::SetBindingRule(BindingRule { id, .. }) | Self::RemoveBindingRule(id) => {
                 Row::BindingRule(id.clone())
             }
+            Self::SetTeam(Team { id, .. }) | Self::RemoveTeam(id) => Row::Team(id.clone()),
             Self::RevokeGrants(_)
             | Self::ForgetExpired(_)
             | Self::Bootstrap(_)
@@ -216,12 +225,20 @@ impl GovernanceChange {
 
     /// Feature that the change needs.
     pub(crate) fn feature(&self) -> Option<Feature> {
-        matches!(self, Self::SetSettings(settings) if settings.public_discovery)
-            .then_some(Feature::PublicDiscovery)
+        match self {
+            Self::SetSettings(settings) if settings.public_discovery => Some(Feature::PublicDiscovery),
+            Self::SetToken(token)
+                if token.team.is_some() || token.rules.is_some() || !token.text.is_empty() =>
+            {
+                Some(Feature::Teams)
+            }
+            Self::SetTeam(_) | Self::RemoveTeam(_) => Some(Feature::Teams),
+            _ => None,
+        }
     }
 
-    /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and
-    /// revocations are always allowed.
+    /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings,
+    /// teams and revocations are always allowed.
     pub(crate) fn grows(&self) -> bool {
         match self {
             Self::SetPolicy(_)
@@ -249,6 +266,8 @@ impl GovernanceChange {
             | Self::Bootstrap(_)
             | Self::RemoveAuthMethod(_)
             | Self::RemoveBindingRule(_)
+            | Self::SetTeam(_)
+            | Self::RemoveTeam(_)
             | Self::LogOut(_)
             | Self::Auth(_) => false,
         }

@@ -1,7 +1,8 @@
 //! Table of commands: one row for each command, with its properties.
 
 use super::{
-    CheckUpdate, Command, Deregister, HostTiming, PartialRegistration, Register, Registration, Target,
+    CheckUpdate, Command, Deregister, HostTiming, PartialRegistration, Register, Registration, SecretUpdate,
+    Target,
 };
 use crate::{etcd::EtcdUpdate, feature::Feature};
 
@@ -73,6 +74,8 @@ impl Command {
             Self::MemberAddresses(_) => ("member_addresses", ALLOWED, None),
             Self::Governance(update) => ("governance", update.change.grows(), None),
             Self::AuditKeep(_) => ("audit_keep", ALLOWED, None),
+            // The trails have bounds of their own.
+            Self::Audit(_) => ("audit", ALLOWED, None),
             Self::Secret(update) => ("secret", update.grows(), None),
             Self::PreparedQuery(update) => ("prepared_query", update.query().is_some(), None),
             Self::ConfigEntry(update) => ("config_entry", update.change.grows(), None),
@@ -109,6 +112,10 @@ impl Command {
             }
             Self::CatalogTxn(txn) => txn.feature(),
             Self::Governance(update) => update.change.feature(),
+            Self::Audit(_) => Some(Feature::AuditUpdates),
+            Self::Secret(update) if matches!(**update, SecretUpdate::Destroy { .. }) => {
+                Some(Feature::SecretVersionsAreDestroyed)
+            }
             _ => None,
         }
     }

@@ -20,6 +20,13 @@ pub enum SecretUpdate {
     ResealDataKey(ResealedKey),
     /// Replace the sealed form of a CA root's private key.
     ResealCaRoot(ResealedKey),
+    /// Remove one version of a secret, other than the newest. Since level 11.
+    Destroy {
+        /// Name of the secret.
+        name: Arc<str>,
+        /// Number of the version.
+        version: u64,
+    },
 }
 
 /// Store the next version of a secret.
@@ -84,7 +91,7 @@ impl SecretUpdate {
     pub(crate) fn grows(&self) -> bool {
         match self {
             Self::Put(_) | Self::AddDataKey(_) => true,
-            Self::Delete(_) | Self::ResealDataKey(_) | Self::ResealCaRoot(_) => false,
+            Self::Delete(_) | Self::Destroy { .. } | Self::ResealDataKey(_) | Self::ResealCaRoot(_) => false,
         }
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterCa, Identity, IdentityRole, Invitation, KeyHash, NewKeys, Recovery, Rotation};
 use crate::{
-    access::{GovernanceRow, GovernanceTable, RequestAuthor},
+    access::{GovernanceRow, GovernanceTable},
     id::Index,
     limits,
     table::Table,
@@ -113,11 +113,6 @@ impl Identities {
         self.rows
             .range((IdentityRole::Operator, Arc::default())..(IdentityRole::Cluster, Arc::default()))
             .map(|(_, row)| &row.content)
-    }
-
-    /// Operator whose token or grant an author has used, also if that has ended since.
-    pub fn operator_of(&self, author: &RequestAuthor) -> Option<&Identity> {
-        self.operators().find(|operator| operator.is_behind(author))
     }
 
     /// Former servers that have known the key of a CA that is still trusted.

@@ -109,6 +109,11 @@ impl DeletedKeys {
         self.rows.count_within(range) > 0
     }
 
+    /// Last rows of the keys in an interval.
+    pub(crate) fn records(&self, range: &KeyRange) -> impl Iterator<Item = &Record> + use<'_> {
+        self.rows.records(range)
+    }
+
     /// Leases to which the keys were attached, or which had locked them. A lease is repeated for each key.
     pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> {
         self.rows.all_records().map(Record::head).flat_map(|row| [row.lease, row.lock]).flatten()

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use super::{Answer, Query};
 use crate::{
     access::{Access, CredentialId, Need, Reader, Resource, Secrecy},
-    audit::{AuditRecord, AuditRetention, ItemKind, LinkedRecord},
+    audit::{AuditReader, AuditRecord, AuditRetention, ChainHash, ChangedItem, ItemKind, LinkedRecord},
     codec,
     event::Topic,
     id::{Index, ServiceName},
     identity::{Identity, IdentityRole},
     kv::KeyRange,
     limits,
+    mesh::SIDECAR_SUFFIX,
     state::State,
     time::WallTime,
 };
@@ -30,11 +31,15 @@ pub struct AuditRecords {
 /// Condition on audit records. By default it holds for all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditFilter {
-    /// Keys of which the request changed one.
+    /// True for the records of reads of secrets, instead of those of changes.
+    pub of_reads: bool,
+    /// Keys of which the request changed one. An interval of several includes the secrets with these names.
     pub keys: Option<KeyRange>,
-    /// Service that the request changed, in any case.
+    /// Secret that the request changed or read.
+    pub secret: Option<Arc<str>>,
+    /// Service that the request changed, in any case: its instances, its sidecars, or its config entries.
     pub service: Option<ServiceName>,
-    /// Principal of the request, or the operator behind it, as `NAME` or `operator NAME`.
+    /// Principal of the request, its name for people, or the operator behind it, as `NAME` or `operator NAME`.
     pub principal: Option<Arc<str>>,
     /// Earliest wall time.
     pub since: Option<WallTime>,
@@ -45,7 +50,7 @@ pub struct AuditFilter {
 /// Page of audit records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditPage {
-    /// Records that the filter accepts.
+    /// Records that the filter accepts. For a reader that doesn't see all, their hashes are zeros.
     pub records: Vec<LinkedRecord>,
     /// Index from which the next page is read.
     pub next: Index,
@@ -55,51 +60,60 @@ pub struct AuditPage {
     pub retention: AuditRetention,
 }
 
+impl ChangedItem {
+    /// True if the item is a service, its sidecar, or one of its config entries.
+    pub(super) fn is_of_service(&self, service: &ServiceName) -> bool {
+        let name = service.folded();
+        let is_named =
+            |suffix| self.may_be_in(ItemKind::Service, &KeyRange::one(format!("{name}{suffix}").into()));
+        match self.kind {
+            ItemKind::Service => is_named("") || is_named(SIDECAR_SUFFIX),
+            _ => self.config_key().is_some_and(|key| *key.name == *name.as_str()),
+        }
+    }
+}
+
 impl AuditFilter {
-    /// Items that the request must have changed, by kind.
-    fn items(&self) -> Vec<(ItemKind, KeyRange)> {
-        let service = self.service.as_ref().map(|name| {
-            let name = name.folded().as_str().to_owned();
-            (ItemKind::Service, KeyRange::one(name.into()))
-        });
-        let keys = self.keys.clone().map(|keys| (ItemKind::Key, keys));
-        keys.into_iter().chain(service).collect()
+    fn has_items(&self, record: &AuditRecord) -> bool {
+        let has = |kind, names: &KeyRange| record.items.iter().any(|item| item.may_be_in(kind, names));
+        let has_keys = |keys: &KeyRange| {
+            has(ItemKind::Key, keys) || keys.single_key().is_none() && has(ItemKind::Secret, keys)
+        };
+        self.keys.as_ref().is_none_or(has_keys)
+            && self
+                .secret
+                .as_ref()
+                .is_none_or(|name| has(ItemKind::Secret, &KeyRange::one(name.to_string().into())))
+            && self
+                .service
+                .as_ref()
+                .is_none_or(|name| record.items.iter().any(|item| item.is_of_service(name)))
     }
 
-    fn accepts(
-        &self,
-        record: &AuditRecord,
-        items: &[(ItemKind, KeyRange)],
-        operator: Option<&Identity>,
-    ) -> bool {
-        let has_changed = |(kind, names): &(ItemKind, KeyRange)| {
-            record.items.iter().any(|item| item.may_be_in(*kind, names))
-        };
+    fn accepts(&self, record: &AuditRecord, operator: Option<&Identity>) -> bool {
         // The token of a person's login is recorded under the person's name.
         let is_author = |name: &Arc<str>| {
             *name == record.author.principal
+                || *name == record.author.name
                 || record.author.credentials.contains(&CredentialId::Token(name.clone()))
         };
         self.since.is_none_or(|since| since <= record.wall)
             && self.until.is_none_or(|until| record.wall < until)
             && (self.principal.as_ref().is_none_or(is_author)
                 || operator.is_some_and(|operator| operator.is_behind(&record.author)))
-            && items.iter().all(has_changed)
+            && self.has_items(record)
     }
 }
 
-impl Query for AuditRecords {
-    type Value = AuditPage;
-
-    fn ask(&self, state: &State) -> Answer<AuditPage> {
-        let trail = state.audit();
+impl AuditRecords {
+    fn read(&self, state: &State, reader: &AuditReader<'_>) -> Answer<AuditPage> {
+        let trail = if self.filter.of_reads { state.secret_reads() } else { state.audit() };
         let mut page = AuditPage {
             records: Vec::new(),
             next: state.newest(&Topic::Audit).next().max(self.from),
             more: false,
-            retention: trail.retention(),
+            retention: state.audit().retention(),
         };
-        let items = self.filter.items();
         let name =
             self.filter.principal.as_deref().map(|name| name.strip_prefix("operator ").unwrap_or(name));
         let operator = name.and_then(|name| state.identities().get(IdentityRole::Operator, name));
@@ -111,12 +125,35 @@ impl Query for AuditRecords {
                 page.more = true;
                 break;
             }
-            if self.filter.accepts(&linked.record, &items, operator) {
-                bytes += codec::encoded_len(&linked.record);
-                page.records.push(linked);
+            // The filter gets only what the reader sees, and so tells nothing about the rest. A hash would.
+            if let Some(record) =
+                reader.visible(linked.record).filter(|record| self.filter.accepts(record, operator))
+            {
+                let shown = |hash| if reader.sees_all() { hash } else { ChainHash::default() };
+                bytes += codec::encoded_len(&record);
+                page.records.push(LinkedRecord {
+                    record,
+                    previous: shown(linked.previous),
+                    hash: shown(linked.hash),
+                });
             }
         }
         self.head(state).with(page)
+    }
+}
+
+impl Query for AuditRecords {
+    type Value = AuditPage;
+
+    fn ask(&self, state: &State) -> Answer<AuditPage> {
+        self.read(state, &AuditReader::ALL)
+    }
+
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<AuditPage>, Need> {
+        let of_trail = AuditReader::new(state, reader)?;
+        // That doesn't depend on the records, so it tells nothing about them.
+        reader.sees(of_trail.sees_all());
+        Ok(self.read(state, &of_trail))
     }
 
     fn head(&self, state: &State) -> Answer<()> {

@@ -97,6 +97,8 @@ pub struct TokenWithLinks {
     pub roles: Vec<Arc<GovernanceRow<Role>>>,
     /// Policies of the token and of its roles, as far as they exist, without the built-in one.
     pub policies: Vec<Arc<GovernanceRow<Policy>>>,
+    /// Name of the team to which the token belongs.
+    pub team: Option<Arc<str>>,
 }
 
 impl Query for TokenBySecret {
@@ -133,6 +135,8 @@ impl TokenWithLinks {
         ids.sort_unstable();
         ids.dedup();
         let policies = ids.into_iter().filter_map(|id| governance.policies().get(id));
-        Self { token: token.clone(), policies: policies.cloned().collect(), roles }
+        let team =
+            token.content.team.as_ref().and_then(|id| governance.team(id)).map(|team| team.name.clone());
+        Self { token: token.clone(), policies: policies.cloned().collect(), roles, team }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Answer, Query};
 use crate::{
     access::{Access, Need, Reader},
+    audit::AuditReader,
     event::Topic,
     id::{Index, Key, Revision},
     kv::{KeyChange, KeyRange},
@@ -42,7 +43,7 @@ pub struct RevisionSummary {
     pub revision: Revision,
     /// Its time, if the audit trail or the timeline has it.
     pub wall: Option<WallTime>,
-    /// Name of its author, if the audit trail has it. It is only for those who may read that.
+    /// Name of its author, if the audit trail has it and the reader sees its record.
     pub author: Option<Arc<str>>,
     /// Number of keys that it has written.
     pub written: u64,
@@ -56,22 +57,27 @@ impl Query for KeyRevisions {
     type Value = Result<RevisionPage, Rejection>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        Answer::new(state, vec![Topic::Keys(self.range.clone())], self.page(state))
+        Answer::new(state, vec![Topic::Keys(self.range.clone())], self.page(state, Some(&AuditReader::ALL)))
+    }
+
+    // A list without the keys that are hidden would say that nothing has changed.
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<Self::Value>, Need> {
+        reader.require(Need::keys(Access::Read, &self.range))?;
+        let page = self.page(state, AuditReader::new(state, reader).ok().as_ref());
+        Ok(Answer::new(state, vec![Topic::Keys(self.range.clone())], page))
     }
 
     fn is_large(&self, _state: &State) -> bool {
         true
     }
 
-    /// A list without the keys that are hidden would say that nothing has changed.
-    fn restrict(&self, page: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(Need::keys(Access::Read, &self.range))?;
-        Ok(page)
+    fn restrict(&self, _page: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        Err(Need::keys(Access::Read, &self.range))
     }
 }
 
 impl KeyRevisions {
-    fn page(&self, state: &State) -> Result<RevisionPage, Rejection> {
+    fn page(&self, state: &State, reader: Option<&AuditReader<'_>>) -> Result<RevisionPage, Rejection> {
         let (kv, oldest) = (state.kv(), state.kv().compacted().next());
         let found = kv.changes_from(self.from.max(oldest), &|key| self.range.contains(key))?;
         let revisions = found.changes.chunk_by(|one, next| one.revision == next.revision);
@@ -79,10 +85,12 @@ impl KeyRevisions {
             Some(WallTime(0))
         } else {
             let first = kv.changes_from(oldest, &|_| true)?.changes;
-            first.chunk_by(|one, next| one.revision == next.revision).find_map(|it| summary(state, it).wall)
+            first
+                .chunk_by(|one, next| one.revision == next.revision)
+                .find_map(|it| summary(state, it, None).wall)
         };
         Ok(RevisionPage {
-            revisions: revisions.map(|changes| summary(state, changes)).collect(),
+            revisions: revisions.map(|changes| summary(state, changes, reader)).collect(),
             next: (found.through < kv.revision()).then(|| found.through.next()),
             compacted: kv.compacted(),
             complete_since,
@@ -91,7 +99,7 @@ impl KeyRevisions {
 }
 
 /// Sums up the changes of one revision. There is at least one.
-fn summary(state: &State, changes: &[KeyChange]) -> RevisionSummary {
+fn summary(state: &State, changes: &[KeyChange], reader: Option<&AuditReader<'_>>) -> RevisionSummary {
     let KeyChange { revision, key, .. } = &changes[0];
     let written = changes.iter().filter_map(|change| change.after.as_ref());
     let index =
@@ -105,7 +113,7 @@ fn summary(state: &State, changes: &[KeyChange]) -> RevisionSummary {
             .as_ref()
             .map(|it| it.record.wall)
             .or_else(|| state.timeline().marks.wall_of_index(index?)),
-        author: record.and_then(|it| state.governance().author_name(&it.record.author)),
+        author: record.and_then(|it| state.governance().author_name(&reader?.visible(it.record)?.author)),
         written,
         deleted: changes.len() as u64 - written,
         first_key: key.clone(),

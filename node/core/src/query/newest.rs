@@ -3,12 +3,10 @@
 use super::{Answer, FindProtected, HoldsChecks, ProtectedRows, Query, VisitChecks, events::may_read};
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
-    audit::{AuditRecord, ChangedItem, ItemKind},
+    audit::{AuditReader, AuditRecord, ChangedItem, ItemKind},
     event::{Event, Topic},
     id::{Index, ServiceName},
-    kv::KeyRange,
     limits,
-    mesh::SIDECAR_SUFFIX,
     state::State,
 };
 
@@ -76,9 +74,20 @@ pub struct NewestAuditRecords {
 }
 
 impl NewestAuditRecords {
-    /// Right that a reader needs.
+    /// Right with which a reader sees all records. Without it, it sees the items that it may write.
     pub fn need() -> Need {
         Need::unnamed(Access::Read, Resource::Governance)
+    }
+
+    fn read(self, state: &State, reader: &AuditReader<'_>) -> Answer<NewestRows<AuditRecord>> {
+        let mut records = state.audit().before(self.before.unwrap_or(state.index().next()));
+        let rows = records
+            .by_ref()
+            .take(limits::AUDIT_SCANNED_MAX)
+            .filter_map(|record| reader.visible(record))
+            .collect();
+        let older_than = records.next().map(|record| record.index.next());
+        Answer::new(state, vec![Topic::Audit], NewestRows { rows, older_than })
     }
 }
 
@@ -86,8 +95,11 @@ impl Query for NewestAuditRecords {
     type Value = NewestRows<AuditRecord>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let records = state.audit().before(self.before.unwrap_or(state.index().next()));
-        Answer::new(state, vec![Topic::Audit], NewestRows::of(records.map(|record| (record.index, [record]))))
+        self.read(state, &AuditReader::ALL)
+    }
+
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<Self::Value>, Need> {
+        Ok(self.read(state, &AuditReader::new(state, reader)?))
     }
 
     fn restrict(&self, records: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -101,7 +113,7 @@ impl Query for NewestAuditRecords {
 }
 
 /// Records of changes of instances and config entries, the newest first. It looks at no more than
-/// [`limits::AUDIT_SCANNED_MAX`] records, and needs the same right as [`NewestAuditRecords`].
+/// [`limits::AUDIT_SCANNED_MAX`] records. A reader that sees no record gets none.
 #[derive(Clone, Debug)]
 pub struct ServiceAuditRecords {
     /// Service whose records are read, with those of its sidecars. `None` reads those of all services.
@@ -116,21 +128,12 @@ impl Query for ServiceAuditRecords {
     type Value = Vec<AuditRecord>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let names = self.service.as_ref().map(|service| {
-            ["", SIDECAR_SUFFIX].map(|suffix| KeyRange::one(format!("{}{suffix}", service.folded()).into()))
-        });
-        let is_service = |item: &ChangedItem| {
-            names
-                .as_ref()
-                .is_none_or(|names| names.iter().any(|name| item.may_be_in(ItemKind::Service, name)))
-        };
-        let is_wanted = |record: &AuditRecord| {
-            let has_instance = record.items.iter().any(|item| item.kind == ItemKind::Instance);
-            record.items.iter().any(|item| has_instance && is_service(item) || self.is_config_entry(item))
-        };
-        let records = state.audit().before(self.before.unwrap_or(state.index().next()));
-        let wanted = records.take(limits::AUDIT_SCANNED_MAX).filter(is_wanted).take(self.limit);
-        Answer::new(state, vec![Topic::Audit], wanted.collect())
+        Answer::new(state, vec![Topic::Audit], self.read(state, &AuditReader::ALL))
+    }
+
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<Self::Value>, Need> {
+        let records = AuditReader::new(state, reader).map_or_default(|reader| self.read(state, &reader));
+        Ok(Answer::new(state, vec![Topic::Audit], records))
     }
 
     fn restrict(&self, records: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -143,10 +146,15 @@ impl Query for ServiceAuditRecords {
 }
 
 impl ServiceAuditRecords {
-    fn is_config_entry(&self, item: &ChangedItem) -> bool {
-        // The item's name is `KIND/NAME`.
-        let name = item.name.splitn(2, |byte| *byte == b'/').nth(1).unwrap_or_default();
-        let is_named = |service: &ServiceName| name.eq_ignore_ascii_case(service.as_str().as_bytes());
-        item.kind == ItemKind::ConfigEntry && self.service.as_ref().is_none_or(is_named)
+    fn read(&self, state: &State, reader: &AuditReader<'_>) -> Vec<AuditRecord> {
+        let is_wanted = |record: &AuditRecord| {
+            let has_instance = record.items.iter().any(|item| item.kind == ItemKind::Instance);
+            let counts = |item: &&ChangedItem| has_instance || item.kind == ItemKind::ConfigEntry;
+            let mut items = record.items.iter().filter(counts);
+            items.any(|item| self.service.as_ref().is_none_or(|service| item.is_of_service(service)))
+        };
+        let records = state.audit().before(self.before.unwrap_or(state.index().next()));
+        let visible = records.take(limits::AUDIT_SCANNED_MAX).filter_map(|record| reader.visible(record));
+        visible.filter(is_wanted).take(self.limit).collect()
     }
 }

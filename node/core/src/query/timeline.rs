@@ -5,6 +5,7 @@ use std::{cmp::Reverse, sync::Arc};
 use super::{Answer, Query};
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
+    audit::AuditReader,
     event::Topic,
     id::{Index, ServiceName},
     limits,
@@ -134,7 +135,7 @@ pub(super) fn time_of(state: &State, index: Index) -> Option<WallTime> {
     state.audit().at(index).map(|record| record.wall).or_else(marked)
 }
 
-/// Name of a request's author, from the timeline or the audit trail. It needs the right to read the trail.
+/// Name of a request's author, from the timeline or the audit trail. A reader gets it if it sees the request's record.
 #[derive(Clone, Copy, Debug)]
 pub struct AuthorOf(pub Index);
 
@@ -145,6 +146,14 @@ impl Query for AuthorOf {
         let recorded = || Some(author_name(&state.audit().at(self.0)?.author, state.governance()));
         let author = state.timeline().author_at(self.0).cloned().or_else(recorded);
         Answer::new(state, vec![Topic::All], author.map(|name| name.to_string()))
+    }
+
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<Self::Value>, Need> {
+        let sees = |reader: AuditReader<'_>| {
+            reader.sees_all() || state.audit().at(self.0).and_then(|record| reader.visible(record)).is_some()
+        };
+        let answer = self.ask(state);
+        Ok(if AuditReader::new(state, reader).is_ok_and(sees) { answer } else { answer.with(None) })
     }
 
     fn restrict(&self, name: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

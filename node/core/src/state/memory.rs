@@ -154,6 +154,20 @@ impl State {
         StateMemory { live, past: history.max(log.replaced_keys) + log.rest, history }
     }
 
+    /// Estimates the live memory of the tables that have a name, the largest first.
+    pub fn largest_tables(&self) -> Vec<(&'static str, u64)> {
+        let tables = self.table_counts().zip(self.table_sizes());
+        let of_table = |((name, _), (table, rows, bytes)): ((Option<_>, _), (TableNumber, _, _))| match table
+            .counted()
+        {
+            Counted::Live(weight) => Some((name?, weight.of(rows, bytes))),
+            Counted::History(_) | Counted::Elsewhere => None,
+        };
+        let mut sizes: Vec<_> = tables.filter_map(of_table).filter(|(_, bytes)| *bytes > 0).collect();
+        sizes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        sizes
+    }
+
     /// Estimates the part of that memory which nodes, instances and checks take.
     pub fn catalog_memory(&self) -> u64 {
         let of_table = |(table, rows, bytes)| match table {

@@ -25,6 +25,7 @@ impl State {
         let done = match update {
             SecretUpdate::Put(put) => self.secrets.put(w.index, w.wall, put)?,
             SecretUpdate::Delete(delete) => self.secrets.delete(delete),
+            SecretUpdate::Destroy { name, version } => self.secrets.destroy(name, *version)?,
             SecretUpdate::AddDataKey(key) => {
                 let identities = self.links.all().filter_map(|link| link.identity.as_ref());
                 self.secrets.add_data_key(w.index, key, identities)?
@@ -35,6 +36,7 @@ impl State {
         match update {
             SecretUpdate::Put(put) if done.is_written() => w.emit(Change::Secret(put.name.clone())),
             SecretUpdate::Delete(delete) if done.is_written() => w.emit(Change::Secret(delete.name.clone())),
+            SecretUpdate::Destroy { name, .. } if done.is_written() => w.emit(Change::Secret(name.clone())),
             // No client sees the sealed form of a key.
             _ => {}
         }

@@ -211,4 +211,11 @@ tables! { state:
     LinkCopies = 62, Some(48), Some("imported instances"), *state.links.copies,
         |(link, CopyKey { .. }), row| state.links.copy_mut(&link).put(row);
     HeartbeatMarks = 63, Some(49), None, state.heartbeat_marks;
+    Teams = 64, Some(50), Some("teams"), state.governance.teams.rows, |id, row| state.governance.teams.load(id, row);
+    TeamUses = 65, Some(51), None, state.team_uses.totals;
+    TeamCharges = 66, Some(52), None, state.team_uses.charges;
+    SecretReadScalars = 67, Some(53), None, state.secret_reads.trail,
+        |(), scalars| state.secret_reads.trail.load_scalars(scalars);
+    SecretReads = 68, Some(54), Some("records of reads"), state.secret_reads.trail.records,
+        |index, row| state.secret_reads.load(index, row)?;
 }

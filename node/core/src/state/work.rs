@@ -180,6 +180,7 @@ impl<'a> WorkCounter<'a> {
             // Later entries drop what a compaction or a shorter retention leaves behind.
             Command::Compact(_)
             | Command::AuditKeep(_)
+            | Command::Audit(_)
             | Command::LeaseGrant(_)
             | Command::OpenSession
             | Command::QuotaSet(_)
@@ -325,6 +326,8 @@ fn governance(state: &State, change: &GovernanceChange) -> u64 {
         | GovernanceChange::Auth(AuthChange::Role(_, RoleChange::Delete)) => {
             ROW_WRITE * tables.users.len() as u64
         }
+        // The rows that a team takes over or leaves are known only when the change is applied.
+        GovernanceChange::SetTeam(_) | GovernanceChange::RemoveTeam(_) => limits::ENTRY_WORK_MAX / 4,
         GovernanceChange::RemoveAuthMethod(_) => ROW_WRITE * tables.binding_rules.len() as u64,
         GovernanceChange::ForgetExpired(_) => ROW_WRITE * limits::FORGOTTEN_MAX as u64,
         _ => 0,

@@ -188,9 +188,7 @@ impl StatusChange {
 /// Name of a request's author for people. For a client without a credential it is the host.
 pub(crate) fn author_name(author: &RequestAuthor, governance: &Governance) -> Arc<str> {
     match (author.credentials.first(), &author.peer) {
-        (Some(credential), _) => {
-            shortened(&governance.holder_name(credential, &author.principal, author.authority.as_ref()))
-        }
+        (Some(_), _) => shortened(&governance.author_name(author).unwrap_or_default()),
         (None, _) if author.is_cluster => "Spine".into(),
         (None, Some(peer)) => peer.rsplit_once(':').map_or(&**peer, |(host, _)| host).into(),
         (None, None) => "a client".into(),

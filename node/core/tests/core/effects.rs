@@ -11,6 +11,7 @@ mod commands;
 mod permitted;
 mod rows;
 pub(crate) mod seeded;
+mod teams;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -44,7 +44,7 @@ fn every_command_and_every_rejection_is_in_a_script() {
         include_str!("../../src/link/rejection.rs"),
     ];
     let codes = tables.map(first_column).concat();
-    assert_eq!((commands.len(), codes.len()), (44, 45), "the sources were read");
+    assert_eq!((commands.len(), codes.len()), (45, 46), "the sources were read");
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };

@@ -8,7 +8,7 @@ use spine_core::{
     access::{
         AuthMethod, AuthMethodKind, Authority, BindingKind, BindingRule, Governance, Login, Mode,
         NodeIdentity, Permission, PermissionKind, Policy, PolicyLinks, PolicyTemplate, Role, RuleSet,
-        ServiceIdentity, TemplatedPolicy, Token, TokenOrigin, User, UserRole,
+        ServiceIdentity, Team, TemplatedPolicy, Token, TokenOrigin, User, UserRole,
     },
 };
 
@@ -50,6 +50,7 @@ pub(super) fn change(
         "policy" => GovernanceChange::SetPolicy(policy(args)?),
         "role" => GovernanceChange::SetRole(role(args)?),
         "token" => GovernanceChange::SetToken(token(args)?),
+        "team" => GovernanceChange::SetTeam(team(args)?),
         "user" => GovernanceChange::SetUser(user(args)?),
         "user_role" => GovernanceChange::SetUserRole(user_role(args)?),
         "authority" => GovernanceChange::SetAuthority(authority(args)?),
@@ -64,6 +65,7 @@ pub(super) fn change(
                 "policy" => GovernanceChange::RemovePolicy(id),
                 "role" => GovernanceChange::RemoveRole(id),
                 "token" => GovernanceChange::RemoveToken(id),
+                "team" => GovernanceChange::RemoveTeam(id),
                 "user" => GovernanceChange::RemoveUser(id),
                 "user_role" => GovernanceChange::RemoveUserRole(id),
                 "authority" => GovernanceChange::RevokeAuthority(id),
@@ -135,12 +137,26 @@ fn role(args: &mut ArgumentConsumer<'_>) -> Result<Role, Box<dyn Error>> {
     }))
 }
 
+/// `team ID [name=N] [services=A,B*] [prefixes=P] [policies=A] [quota=BYTES]`
+fn team(args: &mut ArgumentConsumer<'_>) -> Result<Team, Box<dyn Error>> {
+    let id = pos(args)?;
+    let quota = args.take_key("quota").unwrap_or("1048576").parse()?;
+    Ok(with(|team: &mut Team| {
+        (team.id, team.name, team.quota) = (id.into(), args.take_key("name").unwrap_or(id).into(), quota);
+        (team.services, team.prefixes) = (list(args.take_key("services")), list(args.take_key("prefixes")));
+        team.policies = list(args.take_key("policies"));
+    }))
+}
+
+/// `token ID … [team=ID RULE…]`
 fn token(args: &mut ArgumentConsumer<'_>) -> Result<Token, Box<dyn Error>> {
     let id = pos(args)?;
+    let own = Some(RuleSet::new(rules(args)?)?).filter(|own| !own.rules().is_empty());
     let expires = args.take_key("expires").map(time).transpose()?;
     Ok(with(|token: &mut Token| {
         (token.accessor, token.expires) = (id.into(), expires);
         token.secret = secret(args.take_key("secret").unwrap_or(id));
+        (token.team, token.rules) = (args.take_key("team").map(Arc::from), own);
         token.spelled_accessor = args.take_key("spelled").map(Arc::from);
         (token.links, token.roles) = (links(args), list(args.take_key("roles")));
     }))

@@ -409,6 +409,7 @@ impl Script {
                 };
                 show::answer(&query.ask(state), |all| show::lines(all, show::lease))
             }
+            "team_use" => audit::team_use(state),
             "trail" => audit::trail(state, args, limit)?,
             "read_catalog" => {
                 let answer = ReadCatalogTxn(catalog_txn::txn(args)?).ask(state);

@@ -140,6 +140,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "rules_raise" => Command::RulesRaise(pos(args)?.parse()?),
         "governance" => Command::Governance(Box::new(super::governance::update(args)?)),
         "audit_keep" => Command::AuditKeep(super::audit::retention(args)?),
+        "audit" => Command::Audit(Box::new(super::audit::update(args)?)),
         "operation" => Command::Operation(super::audit::operation(args)?),
         "secret" => Command::Secret(Box::new(super::secret::update(args)?)),
         "config_entry" => Command::ConfigEntry(Box::new(super::config_entry::update(args)?)),

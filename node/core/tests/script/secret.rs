@@ -30,6 +30,7 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<SecretUpdate, Bo
             name: expand(pos(args)?).into(),
             version: args.take_key("version").map(str::parse).transpose()?,
         }),
+        "destroy" => SecretUpdate::Destroy { name: pos(args)?.into(), version: pos(args)?.parse()? },
         "data_key" => SecretUpdate::AddDataKey(NewDataKey {
             id: expand(pos(args)?).into(),
             sealed: text(args, "sealed"),

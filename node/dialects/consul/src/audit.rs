@@ -38,7 +38,7 @@ pub(crate) async fn list(call: Call) -> HandlerResult {
     Ok(call.json(&page).with_all(found.headers))
 }
 
-/// Query of `?key`, `?prefix`, `?service`, `?principal`, `?since`, `?until`, `?from` and `?limit`.
+/// Query of `?key`, `?prefix`, `?secret`, `?reads`, `?service`, `?principal`, `?since`, `?until`, `?from` and `?limit`.
 fn query(call: &Call) -> Result<AuditRecords, Failure> {
     let params = &call.params;
     params.at_most_one_of(&["key", "prefix"])?;
@@ -48,7 +48,9 @@ fn query(call: &Call) -> Result<AuditRecords, Failure> {
     let limit = params.number("limit")?.map(usize::try_from);
     Ok(AuditRecords {
         filter: AuditFilter {
+            of_reads: params.has("reads"),
             keys: key.or(prefix),
+            secret: params.text("secret").map(Into::into),
             service: service.transpose().map_err(Rejection::from)?,
             principal: params.text("principal").map(Into::into),
             since: time(call, "since")?,

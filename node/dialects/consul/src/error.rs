@@ -426,9 +426,10 @@ fn rejection_status(rejection: &Rejection) -> StatusCode {
     match rejection {
         Rejection::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         // The cluster is full. The request is valid, and a later retry may succeed.
-        Rejection::TooMany { .. } | Rejection::QuotaExceeded { .. } | Rejection::MemoryFull { .. } => {
-            StatusCode::TOO_MANY_REQUESTS
-        }
+        Rejection::TooMany { .. }
+        | Rejection::QuotaExceeded { .. }
+        | Rejection::TeamQuotaExceeded { .. }
+        | Rejection::MemoryFull { .. } => StatusCode::TOO_MANY_REQUESTS,
         // Some server doesn't support this request yet.
         Rejection::RulesTooLow { .. } => StatusCode::NOT_IMPLEMENTED,
         Rejection::Forbidden(_) | Rejection::AlreadyBootstrapped { .. } | Rejection::KeyMirrored(_) => {

@@ -86,11 +86,18 @@ pub(crate) async fn put(call: Call) -> HandlerResult {
     }
 }
 
-/// Deletes a secret with all its versions. With `?cas`, only if that is the newest version.
+/// Deletes a secret with all its versions. With `?cas`, only if that is the newest version. With `?version`, it destroys
+/// that version alone.
 pub(crate) async fn delete(call: Call) -> HandlerResult {
     let name = name(&call)?;
     let expected = call.params.number("cas")?;
     let cx = call.context(Consistency::Linearizable);
+    call.params.at_most_one_of(&["cas", "version"])?;
+    if call.params.has("version") {
+        // An empty parameter must not delete all versions.
+        let version = call.params.number("version")?.unwrap_or(0);
+        return Ok(call.json(&secrets::destroy(call.registry(), &cx, &name, version).await?));
+    }
     match secrets::delete(call.registry(), &cx, &name, expected).await? {
         Ok(found) => Ok(call.json(&found)),
         Err(newest) => Ok(conflict(&name, newest)),

@@ -66,7 +66,9 @@ impl From<Rejection> for CallError {
     fn from(rejection: Rejection) -> Self {
         Self(match rejection {
             Rejection::Etcd(rejection) => return rejection.into(),
-            Rejection::QuotaExceeded { .. } | Rejection::MemoryFull { .. } => {
+            Rejection::QuotaExceeded { .. }
+            | Rejection::TeamQuotaExceeded { .. }
+            | Rejection::MemoryFull { .. } => {
                 return EtcdRejection::NoSpace.into();
             }
             Rejection::Forbidden(refusal) => return refusal.reason.into(),

@@ -4,14 +4,14 @@ use std::{pin::Pin, sync::Arc};
 
 use futures::{Stream, stream};
 use spine_core::{
-    AuditFilter, AuditRecords, Command, GovernanceTables, Index, KeyRange, Outcome, ServiceName, Ttl,
+    AuditFilter, AuditRecords, Command, Index, KeyRange, NewestAuditRecords, Outcome, ServiceName, Ttl,
     WallTime,
-    access::Governance,
     audit::{AuditRetention, LinkedRecord, ReadableItem, ReadableRecord},
 };
 use spine_proto::v1::{self, audit_server::Audit};
 use spine_registry::workers::Effort;
 use spine_registry::{
+    history,
     memory::with_priority,
     read::Read,
     registry::{Context, Error, Registry},
@@ -41,9 +41,11 @@ impl Audit for Api {
         };
         let (page, header) =
             self.answer_with(Effort::Costly, &cx, query, |page, header| (page, header)).await?;
+        let view = self.registry.newest_view(&cx);
         Ok(Response::new(v1::ListAuditRecordsResponse {
             header: Some(header),
-            records: records(&self.registry.newest_view(&cx), &page.records)?,
+            restricted: !view.allows_protected(&NewestAuditRecords::need()),
+            records: records(&view, &page.records),
             next_index: page.next.0,
             more: page.more,
         }))
@@ -121,7 +123,7 @@ impl RecordSender {
             let page = view.ask(&self.rest)?.value;
             self.rest.from = page.next;
             if !page.records.is_empty() {
-                return Ok(self.message(records(&view, &page.records)?));
+                return Ok(self.message(records(&view, &page.records)));
             }
             if page.more {
                 // Other requests of this thread come first.
@@ -151,7 +153,9 @@ fn filter(wire: Option<v1::AuditFilter>) -> Result<AuditFilter, Error> {
     };
     let service = wire.service.as_deref().map(ServiceName::parse);
     Ok(AuditFilter {
+        of_reads: wire.reads,
         keys: wire.key.map(keys),
+        secret: wire.secret.map(Into::into),
         service: service.transpose().map_err(spine_core::Rejection::from)?,
         principal: wire.principal.map(Into::into),
         since: wire.since_ms.map(WallTime),
@@ -159,16 +163,18 @@ fn filter(wire: Option<v1::AuditFilter>) -> Result<AuditFilter, Error> {
     })
 }
 
-fn records(view: &View, linked: &[LinkedRecord]) -> Result<Vec<v1::AuditRecord>, Error> {
-    let tables = view.ask(&GovernanceTables)?.value;
-    Ok(linked.iter().map(|linked| record(linked, &tables)).collect())
+fn records(view: &View, linked: &[LinkedRecord]) -> Vec<v1::AuditRecord> {
+    linked.iter().map(|linked| record(view, linked)).collect()
 }
 
-fn record(linked: &LinkedRecord, governance: &Governance) -> v1::AuditRecord {
+fn record(view: &View, linked: &LinkedRecord) -> v1::AuditRecord {
+    let described = history::of_record(view, &linked.record);
     let readable = ReadableRecord::from(linked);
     let items = linked.record.items.iter().zip(readable.items);
     v1::AuditRecord {
-        author_name: governance.author_name(&linked.record.author).as_deref().unwrap_or_default().to_owned(),
+        author_name: described.author.filter(|_| !readable.credentials.is_empty()).unwrap_or_default(),
+        text: described.sentence.to_string(),
+        principal_name: readable.principal_name,
         index: readable.index,
         time_ms: readable.time_ms,
         principal: readable.principal,

@@ -88,7 +88,7 @@ fn declared(service: &str, method: &str) -> Option<CallClass> {
         Restore { WRITE: RestoreSnapshot }
         Secrets {
             READ: GetSecret ListSecrets SealStatus;
-            KEY_WRITE: PutSecret RotateSecret DeleteSecret RotateSeal
+            KEY_WRITE: PutSecret RotateSecret DeleteSecret DestroySecretVersion RotateSeal
         }
         Sessions { KEY_WRITE: OpenSession }
         Transactions { TRANSACTION: Transact }

@@ -100,7 +100,10 @@ impl Api {
             Planned::PutObject(request) => {
                 let kind = objects::kind(request.kind).ok()?;
                 let ObjectKind::Governance(
-                    GovernanceKind::Policy | GovernanceKind::Role | GovernanceKind::Token,
+                    GovernanceKind::Policy
+                    | GovernanceKind::Role
+                    | GovernanceKind::Token
+                    | GovernanceKind::Team,
                 ) = kind
                 else {
                     return None;

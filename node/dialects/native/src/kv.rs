@@ -2,7 +2,8 @@
 
 use spine_core::{
     Command, CountKeys, Delete, FirstKeysAt, GetKey, KeyRange, KeyRevisions, ListKeys, ListKeysAt, Outcome,
-    ReadTxn, Revision,
+    ReadTxn, Revision, RevisionSummary,
+    access::Mode,
     access::{Access, Need, Resource},
 };
 use spine_proto::v1::{self, kv_server::Kv};
@@ -88,14 +89,19 @@ impl Kv for Api {
         let (page, header) =
             self.answer_with(Effort::Costly, &cx, query, |page, header| (page, header)).await?;
         let page = page.map_err(Error::from)?;
-        let may_audit = self
-            .registry
-            .newest_view(&cx)
-            .allows_protected(&Need::unnamed(Access::Read, Resource::Governance));
-        let revisions = page.revisions.into_iter().map(|summary| v1::KeyRevision {
+        // In the mode `writes` the history is open to everybody, but its authors aren't.
+        let view = self.registry.newest_view(&cx);
+        let may_audit = view.access_settings().mode == Mode::All
+            || view.allows_protected(&Need::unnamed(Access::Read, Resource::Governance));
+        let revisions = page
+            .revisions
+            .into_iter()
+            .map(|it| RevisionSummary { author: it.author.filter(|_| may_audit), ..it });
+        let revisions = revisions.map(|summary| v1::KeyRevision {
+            text: spine_registry::history::of_revision(&summary).to_string(),
             revision: summary.revision.0,
             time_ms: summary.wall.map(|wall| wall.0),
-            author: summary.author.filter(|_| may_audit).as_deref().unwrap_or_default().to_owned(),
+            author: summary.author.as_deref().unwrap_or_default().to_owned(),
             written: summary.written,
             deleted: summary.deleted,
             first_key: summary.first_key,

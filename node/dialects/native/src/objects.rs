@@ -1,8 +1,11 @@
-//! Policies, roles, tokens, auth methods, binding rules and prepared queries, as JSON and as typed messages.
+//! Teams, policies, roles, tokens, auth methods, binding rules and prepared queries, as JSON and as typed messages.
 
 mod typed;
 
-use spine_core::{Dialect, GovernanceTables, Index, Rejection, access::Governance};
+use spine_core::{
+    Dialect, GovernanceTables, Index, ReadableTables, Rejection, TeamMembers, TeamUses, TeamView,
+    access::Governance,
+};
 use spine_model::{Ignored, objects::Definition};
 use spine_proto::v1::{self, object_content::Kind as Content, objects_server::Objects};
 use spine_registry::{
@@ -31,8 +34,8 @@ impl Objects for Api {
         let client = spine_registry::fair::Client::of(&*self.registry, &cx);
         let kind = kind(request.kind)?;
         let rows = self.objects(cx.clone()).list(kind, &request.after).await?;
-        let tables = self.tables_of_tokens(&cx, kind == ObjectKind::Governance(GovernanceKind::Token));
-        let first_page = move || page::cut(rows.map(|row| encoded(row, tables.as_ref())), page::limit(0));
+        let details = self.details(&cx, kind);
+        let first_page = move || page::cut(rows.map(|row| details.encoded(row)), page::limit(0));
         let (objects, more) = self.workers().try_make(&client, Effort::Brief, first_page).await?;
         Ok(Response::new(v1::ListObjectsResponse { objects, more }))
     }
@@ -43,7 +46,12 @@ impl Objects for Api {
     ) -> Result<Response<v1::GetObjectResponse>, Status> {
         let (cx, request) = self.open(request);
         let object = self.objects(cx.clone()).get(kind(request.kind)?, &request.name).await?;
-        Ok(Response::new(v1::GetObjectResponse { object: object.map(|row| self.encoded(&cx, row)) }))
+        let mut object = object.map(|row| self.encoded(&cx, row));
+        if let Some(v1::Object { id, team: Some(team), .. }) = &mut object {
+            let members = self.registry.newest_view(&cx).ask(&TeamMembers(id.as_str().into()))?.value;
+            team.members = members.iter().map(ToString::to_string).collect();
+        }
+        Ok(Response::new(v1::GetObjectResponse { object }))
     }
 
     async fn put_object(
@@ -117,16 +125,27 @@ impl Api {
     }
 
     fn encoded(&self, cx: &Context, stored: Object) -> v1::Object {
-        let tables = self.tables_of_tokens(cx, matches!(stored.object, Definition::Token(_)));
-        encoded(stored, tables.as_ref())
+        let details = match stored.object {
+            Definition::Token(_) => self.details(cx, ObjectKind::Governance(GovernanceKind::Token)),
+            Definition::Team(_) => self.details(cx, ObjectKind::Governance(GovernanceKind::Team)),
+            _ => ObjectDetails::default(),
+        };
+        details.encoded(stored)
     }
 
-    /// Tables with the creators of tokens. Other objects have none, and their reader may lack the right.
-    fn tables_of_tokens(&self, cx: &Context, is_token: bool) -> Option<Governance> {
-        is_token
-            .then(|| self.registry.newest_view(cx).ask(&GovernanceTables))?
-            .ok()
-            .map(|tables| tables.value)
+    /// Only tokens and teams have details. A reader of other objects may lack the right to them.
+    fn details(&self, cx: &Context, kind: ObjectKind) -> ObjectDetails {
+        let (view, is) = (self.registry.newest_view(cx), |wanted| kind == ObjectKind::Governance(wanted));
+        ObjectDetails {
+            tables: is(GovernanceKind::Token)
+                .then(|| view.ask(&ReadableTables).ok())
+                .flatten()
+                .map(|it| it.value),
+            teams: is(GovernanceKind::Team)
+                .then(|| view.ask(&TeamUses).ok())
+                .flatten()
+                .map_or_default(|it| it.value),
+        }
     }
 
     pub(super) fn objects(&self, cx: Context) -> ObjectStore<'_> {
@@ -152,6 +171,7 @@ pub(super) fn read_definition(kind: ObjectKind, json: &str) -> Result<Definition
         ObjectKind::Governance(GovernanceKind::Token) => read(json, Definition::Token),
         ObjectKind::Governance(GovernanceKind::AuthMethod) => read(json, Definition::AuthMethod),
         ObjectKind::Governance(GovernanceKind::BindingRule) => read(json, Definition::BindingRule),
+        ObjectKind::Governance(GovernanceKind::Team) => read(json, Definition::Team),
         ObjectKind::PreparedQuery => read(json, Definition::PreparedQuery),
     }
 }
@@ -193,24 +213,47 @@ pub(super) fn kind(wire: i32) -> Decoded<ObjectKind> {
         Ok(v1::ObjectKind::Token) => GovernanceKind::Token,
         Ok(v1::ObjectKind::AuthMethod) => GovernanceKind::AuthMethod,
         Ok(v1::ObjectKind::BindingRule) => GovernanceKind::BindingRule,
+        Ok(v1::ObjectKind::Team) => GovernanceKind::Team,
         Ok(v1::ObjectKind::PreparedQuery) => return Ok(ObjectKind::PreparedQuery),
         Ok(v1::ObjectKind::Unspecified) | Err(_) => return invalid("kind: there is no such kind of objects"),
     }))
 }
 
-fn encoded(stored: Object, tables: Option<&Governance>) -> v1::Object {
-    // The JSON is Consul's, which has no field for it.
-    let token =
-        tables.and_then(|tables| tables.tokens().get(&stored.object.id().to_ascii_lowercase().into()));
-    let creator = token.and_then(|row| row.content.creator.as_ref());
-    v1::Object {
-        creator: creator.map_or_default(|creator| creator.name.to_string()),
-        id: stored.object.id(),
-        name: stored.object.name().to_owned(),
-        json: json_of(&stored),
-        modify_index: stored.modify_index,
-        content: typed::encode(stored).map(|kind| v1::ObjectContent { kind: Some(kind) }),
+/// Facts on objects for which their JSON has no field.
+#[derive(Default)]
+struct ObjectDetails {
+    /// Tables with the creators of tokens.
+    tables: Option<Governance>,
+    /// Uses of the teams, by name.
+    teams: Vec<TeamView>,
+}
+
+impl ObjectDetails {
+    fn encoded(&self, stored: Object) -> v1::Object {
+        let (id, name) = (stored.object.id(), stored.object.name());
+        let token = self.tables.as_ref().and_then(|tables| tables.tokens().get(&id.as_str().into()));
+        let creator = token.and_then(|row| row.content.creator.as_ref());
+        let team = self.teams.binary_search_by(|team| (*team.name).cmp(name)).ok().map(|at| &self.teams[at]);
+        v1::Object {
+            creator: creator.map_or_default(|creator| creator.name.to_string()),
+            team: team.map(team_status),
+            id,
+            name: name.to_owned(),
+            json: json_of(&stored),
+            modify_index: stored.modify_index,
+            content: typed::encode(stored).map(|kind| v1::ObjectContent { kind: Some(kind) }),
+        }
     }
+}
+
+fn team_status(team: &TeamView) -> v1::TeamStatus {
+    let parts = team.parts.iter();
+    let parts = parts.map(|(part, amount)| v1::TeamUsePart {
+        name: part.to_string(),
+        rows: amount.rows,
+        bytes: amount.bytes,
+    });
+    v1::TeamStatus { used_bytes: team.used, parts: parts.collect(), members: Vec::new() }
 }
 
 fn json_of(object: &impl serde::Serialize) -> String {

@@ -66,6 +66,15 @@ impl Secrets for Api {
         }))
     }
 
+    async fn destroy_secret_version(
+        &self,
+        request: Request<v1::DestroySecretVersionRequest>,
+    ) -> Result<Response<v1::DestroySecretVersionResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        let destroyed = secrets::destroy(&*self.registry, &cx, &request.name, request.version).await?;
+        Ok(Response::new(v1::DestroySecretVersionResponse { destroyed }))
+    }
+
     async fn seal_status(
         &self,
         request: Request<v1::SealStatusRequest>,

@@ -159,13 +159,18 @@ fn tabs(path: &PagePath) -> Vec<(&'static str, PagePath, bool)> {
         PagePath::Intentions => vec![("Intentions", PagePath::Intentions), ("Proxies", PagePath::Proxies)],
         PagePath::Access => vec![
             ("Credentials", PagePath::Access),
+            ("Teams", PagePath::Teams),
             ("Policies", PagePath::Policies),
             ("Secrets", PagePath::Secrets),
             ("Check a right", PagePath::AccessCheck),
         ],
         _ => Vec::new(),
     };
-    let current = if matches!(path, PagePath::Policy(_)) { &PagePath::Policies } else { path };
+    let current = match path {
+        PagePath::Policy(_) => &PagePath::Policies,
+        PagePath::Team(_) => &PagePath::Teams,
+        _ => path,
+    };
     tabs.into_iter().map(|(label, tab)| (label, tab.clone(), tab == *current)).collect()
 }
 

@@ -41,6 +41,8 @@ pub(super) enum PagePath {
     AccessCheck,
     Policies,
     Policy(String),
+    Teams,
+    Team(String),
     Secrets,
     Events,
     Repair(Repair),
@@ -107,6 +109,8 @@ impl PagePath {
             ["proxies"] => Self::Proxies,
             ["acls", "policies"] | ["acls", "policies", ""] => Self::Policies,
             ["acls", "policies", name] => Self::Policy(text(name)?),
+            ["teams"] | ["teams", ""] => Self::Teams,
+            ["teams", name] => Self::Team(text(name)?),
             ["secrets"] => Self::Secrets,
             ["access"] | ["acls", ..] => Self::Access,
             ["access", "check"] => Self::AccessCheck,
@@ -157,9 +161,13 @@ impl PagePath {
             | Self::KeyVersion(..) => Self::Folder(Key::new()),
             Self::Leases | Self::Lease(_) => Self::Leases,
             Self::Cluster | Self::Transfer(_) => Self::Cluster,
-            Self::Access | Self::AccessCheck | Self::Policies | Self::Policy(_) | Self::Secrets => {
-                Self::Access
-            }
+            Self::Access
+            | Self::AccessCheck
+            | Self::Policies
+            | Self::Policy(_)
+            | Self::Teams
+            | Self::Team(_)
+            | Self::Secrets => Self::Access,
             Self::Events => Self::Events,
             Self::Repair(repair) => repair.origin().section(),
             Self::Login | Self::Logout | Self::Unknown => Self::Unknown,
@@ -192,6 +200,8 @@ impl fmt::Display for PagePath {
             Self::Topology(name) => write!(f, "services/{}/topology", encode(name.as_str())),
             Self::Intentions => write!(f, "intentions"),
             Self::Proxies => write!(f, "proxies"),
+            Self::Teams => write!(f, "teams"),
+            Self::Team(name) => write!(f, "teams/{}", encode(name)),
             Self::Policies => write!(f, "acls/policies"),
             Self::Policy(name) => write!(f, "acls/policies/{}", encode(name)),
             Self::Secrets => write!(f, "secrets"),

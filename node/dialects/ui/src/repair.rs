@@ -92,7 +92,7 @@ impl Repair {
     pub(super) fn offer_with(self, visit: &Visit, label: &str, input: &[(&str, &str)]) -> Option<Piece> {
         let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(input).finish();
         let mark = if query.is_empty() { "" } else { "?" };
-        let is_allowed = visit.view.allows_protected(&self.need());
+        let is_allowed = visit.view.allows_protected(&self.need()) || self.is_members(visit);
         is_allowed.then(|| button(label, format!("{}{mark}{query}", PagePath::Repair(self))))
     }
 
@@ -180,8 +180,17 @@ impl Repair {
         }
     }
 
+    /// True if the visitor may make this repair as a member of a team. It sees no other tokens than its teams'.
+    fn is_members(&self, visit: &Visit) -> bool {
+        matches!(self, Self::RevokeToken(_))
+            && visit.view.is_member()
+            && !visit.view.allows_protected(&Need::unnamed(Access::Read, Resource::Governance))
+    }
+
     fn plan(&self, visit: &Visit) -> Result<Plan, Error> {
-        visit.view.require(self.need())?;
+        if !self.is_members(visit) {
+            visit.view.require(self.need())?;
+        }
         let mut plan = match self {
             Self::Drain(subject) => drain::begin(visit, subject),
             Self::EndDrain(subject) => drain::end(visit, subject),

@@ -77,6 +77,13 @@ pub struct Token {
     /// Roles.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<Link>,
+    /// Name of the team to which it belongs. Such a token has no policies, roles or identities.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub team: String,
+    /// Text of the [rules](crate::rules) of a team's token. Without any, a new token has all rights of its team, and a
+    /// stored one keeps its rules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub team_rules: Option<String>,
     /// Consul's mark of a token for one datacenter.
     pub local: bool,
     /// Auth method of the login that created it.

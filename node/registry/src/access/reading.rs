@@ -214,7 +214,9 @@ impl ReadRights<'_> {
     }
 
     fn reader(&self) -> Reader<'_> {
-        let reader = Reader::new(self.mode, principal(&self.holder).ok().map(|principal| &*principal.rules));
+        let principal = principal(&self.holder).ok();
+        let reader = Reader::new(self.mode, principal.map(|principal| &*principal.rules))
+            .with_credential(principal.map_or(&[], |principal| &principal.credentials));
         match &self.anonymous {
             Some(anonymous) => reader.with_public_discovery(&anonymous.rules, self.secrecy),
             None => reader,

@@ -9,7 +9,7 @@ use spine_core::{
     access::{
         ANONYMOUS, Access, BUILTIN_POLICIES, BindingKind, BindingRule, CredentialId, Governance, NamePattern,
         Need, NodeIdentity, PolicyTemplate, Principal, Resource, Rule, RuleSet, RulesOrigin, ServiceIdentity,
-        TemplatedPolicy, Token,
+        Team, TemplatedPolicy, Token,
     },
     identity::{Identity, IdentityRole},
     mesh::SIDECAR_SUFFIX,
@@ -44,6 +44,7 @@ enum Source<'a> {
     Authority(&'a Arc<str>),
     BindingRule(&'a BindingRule),
     Invitation(&'a spine_core::identity::Invitation),
+    Team(&'a Team),
 }
 
 impl Source<'_> {
@@ -54,6 +55,7 @@ impl Source<'_> {
             Self::User(name) | Self::Authority(name) => Arc::clone(name),
             Self::BindingRule(rule) => rule.id.clone(),
             Self::Invitation(invitation) => invitation.id.clone(),
+            Self::Team(team) => team.id.clone(),
         }
     }
 
@@ -65,6 +67,7 @@ impl Source<'_> {
             Self::Authority(_) => 3,
             Self::BindingRule(_) => 4,
             Self::Invitation(_) => 5,
+            Self::Team(_) => 6,
         };
         format!("{table}{}", self.id())
     }
@@ -103,7 +106,8 @@ impl AccessControl {
             .chain(tables.users().iter().map(|(name, _)| Source::User(name)))
             .chain(tables.authorities().iter().map(|(name, _)| Source::Authority(name)))
             .chain(tables.binding_rules().iter().map(|(_, row)| Source::BindingRule(&row.content)))
-            .chain(invitations.map(Source::Invitation));
+            .chain(invitations.map(Source::Invitation))
+            .chain(tables.teams().iter().map(|(_, row)| Source::Team(&row.content)));
         let identities =
             tables.identities().all().filter(|it| !it.is_revoked).map(|it| (&*it.token, it)).collect();
         let mut search =
@@ -150,9 +154,15 @@ impl Search<'_> {
                 return self.principal(token).filter(|_| is_accepted).into_iter().collect();
             }
             Source::BindingRule(rule) => self.tokens_of(rule),
+            Source::Team(team) => {
+                let mut token = Token::default();
+                token.roles.push(team.id.clone());
+                vec![token]
+            }
             Source::Invitation(invitation) => {
                 let mut token = Token::default();
-                token.links.policies.clone_from(&invitation.policies);
+                (token.roles, token.links.policies) =
+                    invitation.policies.iter().cloned().partition(|id| self.tables.teams().contains(id));
                 let pattern = if invitation.names.is_empty() { "*" } else { &invitation.names };
                 let host = self
                     .names_like(&pattern.to_ascii_lowercase())
@@ -255,6 +265,7 @@ impl Search<'_> {
                     self.tables.display_name(&CredentialId::Token(token.accessor.clone()), &token.accessor),
                 ),
             },
+            Source::Team(team) => ("team", team.name.clone()),
             Source::User(name) => ("user", Arc::clone(name)),
             Source::Authority(name) => {
                 let operator =

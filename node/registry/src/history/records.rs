@@ -1,15 +1,14 @@
 //! Words for audit records. A record lists all that its request changed; the sentence names the main item.
 
 use spine_core::{
-    ConfigKind, GovernanceTables, InstanceId, InstanceKey, LeaseId, NodeName, ServiceName,
+    GovernanceTables, InstanceId, InstanceKey, LeaseId, NewestAuditRecords, NodeName, ServiceName,
     audit::{AuditRecord, ChangedItem, ItemKind},
     mesh::SIDECAR_SUFFIX,
-    stored::ConfigKey,
     timeline::InstanceChange,
 };
 
 use super::{
-    ChangeKind, rows, sees_authors,
+    ChangeKind, rows,
     sentence::{Clause, Part, text},
 };
 use crate::View;
@@ -18,17 +17,38 @@ pub(super) fn clause(view: &View, record: &AuditRecord) -> Clause {
     let Some(main) = record.items.iter().min_by_key(|item| rank(record, item)) else {
         return Clause::action(ChangeKind::Other, "changed", vec![text("something")]);
     };
-    let changes = |item: &ChangedItem| item.range.as_ref().map_or(1, |range| range.count);
     let alike = record.items.iter().filter(|item| item.kind == main.kind).map(changes).sum::<u64>();
-    let more = (alike > 1).then(|| text(format!("(and {} more)", alike - 1)));
     let exact = match main.kind {
         ItemKind::Instance => instance(record, main),
-        ItemKind::ConfigEntry => config_key(main).map(|key| rows::config(&key, !main.is_removed)),
+        ItemKind::ConfigEntry => main.config_key().map(|key| rows::config(&key, !main.is_removed)),
         _ => None,
     };
-    exact.unwrap_or_else(|| plain(view, record, main)).then(more)
+    let rights =
+        [("adds", false), ("removes", true)].map(|(verb, is_removed)| rights(record, verb, is_removed));
+    exact.unwrap_or_else(|| plain(view, record, main)).then(more(alike)).then(rights.into_iter().flatten())
 }
 
+/// Words for the items beside the one that is named.
+pub(super) fn more(items: u64) -> Option<Part> {
+    (items > 1).then(|| text(format!("(and {} more)", items - 1)))
+}
+
+/// Words for the rights that a request has added or removed.
+fn rights(record: &AuditRecord, verb: &str, is_removed: bool) -> Option<Part> {
+    let items =
+        record.items.iter().filter(|item| item.kind == ItemKind::Right && item.is_removed == is_removed);
+    let named: Vec<_> = items.clone().take(RIGHTS_NAMED).map(name_of).collect();
+    let unnamed = items.map(changes).sum::<u64>() - named.len() as u64;
+    let rest = if unnamed > 0 { format!(", and {unnamed} more") } else { String::new() };
+    (!named.is_empty()).then(|| text(format!("({verb} {}{rest})", named.join(", "))))
+}
+
+fn changes(item: &ChangedItem) -> u64 {
+    item.range.as_ref().map_or(1, |range| range.count)
+}
+
+/// Rights that a sentence names, of those that were added and of those that were removed.
+const RIGHTS_NAMED: usize = 4;
 /// Beginning of the name under which a record has a maintenance.
 const MAINTENANCE: &str = "maintenance/";
 
@@ -46,6 +66,7 @@ fn rank(record: &AuditRecord, item: &ChangedItem) -> u8 {
         ItemKind::Key | ItemKind::Query | ItemKind::Event | ItemKind::CaRoot => 5,
         ItemKind::Service => 6,
         ItemKind::Node | ItemKind::Lease => 7,
+        ItemKind::Right | ItemKind::Version | ItemKind::Team | ItemKind::Name => 8,
     }
 }
 
@@ -107,7 +128,9 @@ fn plain(view: &View, record: &AuditRecord, item: &ChangedItem) -> Clause {
         ItemKind::CaRoot => ("changed", vec![text("the CA of the mesh")]),
         ItemKind::Governance => {
             let (table, id) = name.split_once('/').unwrap_or((&name, ""));
-            (or_removed("set"), vec![governance_row(view, table, id.as_bytes())])
+            let recorded =
+                first(record, ItemKind::Name).map(|name| text(format!("the {table} \"{}\"", name_of(name))));
+            (or_removed("set"), vec![recorded.unwrap_or_else(|| governance_row(view, table, id.as_bytes()))])
         }
         ItemKind::Setting => match name.strip_prefix(MAINTENANCE) {
             Some(subject) => (
@@ -116,7 +139,16 @@ fn plain(view: &View, record: &AuditRecord, item: &ChangedItem) -> Clause {
             ),
             None => setting(&name),
         },
-        ItemKind::Secret => (or_removed("set"), named("the secret", None)),
+        ItemKind::Secret => match first(record, ItemKind::Version) {
+            Some(version) => (
+                if version.is_removed { "destroyed" } else { "read" },
+                named(&format!("version {} of the secret", name_of(version)), None),
+            ),
+            None => (or_removed("set"), named("the secret", None)),
+        },
+        ItemKind::Right | ItemKind::Version | ItemKind::Team | ItemKind::Name => {
+            ("changed", named("the", None))
+        }
         ItemKind::Query => (or_removed("stored"), named("the prepared query", None)),
         ItemKind::ConfigEntry => (or_removed("set"), named("the config entry", None)),
         ItemKind::Event => ("fired", named("the event", None)),
@@ -142,10 +174,12 @@ fn setting(name: &str) -> (&'static str, Vec<Part>) {
 /// Row of a governance table, by its name or description if it still exists.
 pub(super) fn governance_row(view: &View, table: &str, id: &[u8]) -> Part {
     let id: std::sync::Arc<str> = String::from_utf8_lossy(id).into();
-    let tables = sees_authors(view).then(|| view.ask(&GovernanceTables).ok()).flatten();
+    let tables =
+        view.would_allow(&NewestAuditRecords::need()).then(|| view.ask(&GovernanceTables).ok()).flatten();
     let name = tables.and_then(|tables| match table {
         "token" => tables.value.tokens().get(&id).map(|row| row.content.description.clone()),
         "policy" => tables.value.policies().get(&id).map(|row| row.content.name.clone()),
+        "team" => tables.value.teams().get(&id).map(|row| row.content.name.clone()),
         "role" => tables.value.roles().get(&id).map(|row| row.content.name.clone()),
         _ => None,
     });
@@ -159,10 +193,8 @@ pub(super) fn governance_row(view: &View, table: &str, id: &[u8]) -> Part {
     })
 }
 
-fn config_key(item: &ChangedItem) -> Option<ConfigKey> {
-    let name = name_of(item);
-    let (kind, name) = name.split_once('/')?;
-    Some(ConfigKey::new(ConfigKind::parse(kind)?, name))
+fn first(record: &AuditRecord, kind: ItemKind) -> Option<&ChangedItem> {
+    record.items.iter().find(|item| item.kind == kind)
 }
 
 fn name_of(item: &ChangedItem) -> String {

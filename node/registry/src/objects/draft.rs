@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use spine_core::{
     GovernanceChange, Index,
-    access::{AuthMethod, Governance, Policy, Role},
+    access::{AuthMethod, Governance, Policy, Role, RuleSet},
 };
 use spine_model::{
     filter::ScannedFilter,
     objects::{self as model, Definition},
+    rules,
 };
 use tokio::sync::Semaphore;
 
 use super::{
     GovernanceKind as Kind, Object, ObjectError, ObjectStore, login, policy, role,
     rows::Rows,
+    team,
     token::{self, TokenIds},
 };
 use crate::compiling::run_in_turn;
@@ -22,7 +24,7 @@ use crate::compiling::run_in_turn;
 /// Length of the rules above which they are parsed on another thread. These take about 0.1 ms.
 const SHORT_RULES_BYTES: usize = 4 << 10;
 
-/// Threads for long rules and for the regular expressions of selectors. Only those who may read the tables
+/// Threads for long rules and for the regular expressions of selectors. Only members and readers of the tables
 /// get here, so no stranger can delay a change of rights.
 static THREADS: Semaphore = Semaphore::const_new(2);
 
@@ -31,7 +33,9 @@ pub(super) enum Draft {
     /// Its id is that of the definition, and may be empty.
     Policy(Policy),
     Role(model::Role),
-    Token(model::Token),
+    /// With the rules of a team's token.
+    Token(model::Token, Option<RuleSet>),
+    Team(model::Team),
     AuthMethod(AuthMethod),
     BindingRule(model::BindingRule),
 }
@@ -67,7 +71,13 @@ impl Draft {
                 role::check_name(&role.name)?;
                 Self::Role(role)
             }
-            Definition::Token(token) => Self::Token(token),
+            Definition::Token(token) => {
+                let text = token.team_rules.clone();
+                let is_long = text.as_ref().is_some_and(|rules| rules.len() > SHORT_RULES_BYTES);
+                let parse = |text: String| Ok::<_, ObjectError>(RuleSet::new(rules::parse(&text)?)?);
+                Self::Token(token, apart_if(is_long, move || text.map(parse).transpose()).await?)
+            }
+            Definition::Team(team) => Self::Team(team),
             Definition::AuthMethod(method) => Self::AuthMethod(login::method(store.identities(), method)?),
             Definition::BindingRule(rule) => {
                 login::check_lengths(&rule)?;
@@ -90,7 +100,8 @@ impl Draft {
         match self {
             Self::Policy(_) => Kind::Policy,
             Self::Role(_) => Kind::Role,
-            Self::Token(_) => Kind::Token,
+            Self::Token(..) => Kind::Token,
+            Self::Team(_) => Kind::Team,
             Self::AuthMethod(_) => Kind::AuthMethod,
             Self::BindingRule(_) => Kind::BindingRule,
         }
@@ -101,7 +112,8 @@ impl Draft {
         match self {
             Self::Policy(policy) => rows.find(&policy.id, &policy.name),
             Self::Role(role) => rows.find(&role.id, &role.name),
-            Self::Token(token) => rows.with_id(&token.accessor_id, ""),
+            Self::Team(team) => rows.find(&team.id, &team.name),
+            Self::Token(token, _) => rows.with_id(&token.accessor_id, ""),
             Self::AuthMethod(method) => rows.with_id(&method.name, ""),
             // A rule has no name. An equal one stands for it, so that a repeated command adds no copy.
             Self::BindingRule(given) if given.id.is_empty() => {
@@ -134,19 +146,22 @@ impl Draft {
                 policy::set(tables, policy)?
             }
             Self::Role(role) => role::set(tables, &id, role)?,
-            Self::Token(token) => {
+            Self::Team(team) => team::set(store, tables, &id, team)?,
+            Self::Token(given, rules) => {
                 let ids = match target {
-                    Target::Stored(_) => {
-                        return Ok(Planned {
-                            change: token::replacement(tables, &id, token, rows.now)?,
-                            id,
-                            secret,
-                        });
-                    }
-                    Target::New(_) => TokenIds::chosen(store, token)?,
-                    Target::Imported(_) => TokenIds::imported(token)?,
+                    Target::Stored(_) => None,
+                    Target::New(_) => Some(TokenIds::chosen(store, given)?),
+                    Target::Imported(_) => Some(TokenIds::imported(given)?),
                 };
-                let change = ids.addition(tables, token::new_token(tables, token, rows.now)?)?;
+                let mut token = match ids {
+                    Some(_) => token::new_token(tables, given, rows.now)?,
+                    None => token::replacement(tables, &id, given, rows.now)?,
+                };
+                team::set_rules(store, tables, &mut token, (given, rules.as_ref()))?;
+                let Some(ids) = ids else {
+                    return Ok(Planned { change: GovernanceChange::SetToken(token), id, secret });
+                };
+                let change = ids.addition(tables, token)?;
                 (id, secret) = (ids.accessor, ids.secret);
                 change
             }
@@ -203,7 +218,7 @@ impl<'a> Assumed<'a> {
     /// Adds empty rows to a copy of the tables, if a row of this kind can refer to them.
     pub(super) fn add_to(&self, store: &ObjectStore<'_>, kind: Kind, tables: &mut Governance) {
         // The core refuses a name that exists, and one that no row can have. Neither needs a new row.
-        if matches!(kind, Kind::Role | Kind::Token) {
+        if matches!(kind, Kind::Role | Kind::Token | Kind::Team) {
             for name in &self.policies {
                 let mut policy = Policy::default();
                 (policy.id, policy.name) = (store.new_id().into(), (*name).into());

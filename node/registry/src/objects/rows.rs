@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use spine_core::{
-    GovernanceChange, GovernanceUpdate, Guard, Index, TokenWithLinks, WallTime, access::Governance,
+    GovernanceChange, GovernanceUpdate, Guard, Index, TokenWithLinks, WallTime,
+    access::{ANONYMOUS, Governance},
 };
 use spine_model::objects::Definition;
 
@@ -12,8 +13,10 @@ use super::{GovernanceKind as Kind, Object, ObjectError, ObjectList, builtin, sh
 /// Rows of one kind at one moment.
 #[derive(Clone)]
 pub(super) struct Rows {
-    kind: Kind,
+    pub(super) kind: Kind,
     pub(super) tables: Governance,
+    /// True if the tables have only the rows of a member's teams.
+    pub(super) is_restricted: bool,
     /// Governance revision at which the tables were read.
     pub(super) revision: Index,
     /// Time at which tokens may have expired.
@@ -22,7 +25,7 @@ pub(super) struct Rows {
 
 impl Rows {
     pub(super) fn new(kind: Kind, tables: Governance, now: WallTime) -> Self {
-        Self { kind, revision: tables.revision(), tables, now }
+        Self { kind, revision: tables.revision(), tables, is_restricted: false, now }
     }
 
     /// Rows with a greater id than `after`, by id.
@@ -31,6 +34,7 @@ impl Rows {
         let ids: Box<dyn Iterator<Item = &Arc<str>>> = match self.kind {
             Kind::Policy => Box::new(builtin::policies(tables).map(|row| &row.content.id)),
             Kind::Role => Box::new(tables.roles().iter().map(|(id, _)| id)),
+            Kind::Team => Box::new(tables.teams().iter().map(|(id, _)| id)),
             Kind::Token => Box::new(builtin::tokens(tables).map(|row| &row.content.accessor)),
             Kind::AuthMethod => Box::new(tables.auth_methods().iter().map(|(name, _)| name)),
             Kind::BindingRule => Box::new(tables.binding_rules().iter().map(|(id, _)| id)),
@@ -46,6 +50,7 @@ impl Rows {
             let id = match self.kind {
                 Kind::Policy => &builtin::policy_named(&self.tables, name)?.content.id,
                 Kind::Role => &builtin::role_named(&self.tables, name)?.content.id,
+                Kind::Team => &self.tables.team_called(name)?.content.id,
                 Kind::Token | Kind::AuthMethod | Kind::BindingRule => return None,
             };
             self.with_id(id, "")
@@ -59,6 +64,8 @@ impl Rows {
             Kind::Policy => shown::policy(builtin::policy(tables, id)?).map(Definition::Policy),
             Kind::Role => shown::role(builtin::role(tables, id)?, |id| builtin::policy(tables, id))
                 .map(Definition::Role),
+            Kind::Team => shown::team(tables.teams().get(&id.into())?, tables).map(Definition::Team),
+            Kind::Token if self.is_restricted && id == ANONYMOUS => return None,
             Kind::Token => {
                 let view = TokenWithLinks::of(tables, builtin::live_token(tables, id, self.now)?);
                 shown::token(&view, secret).map(Definition::Token)
@@ -78,6 +85,7 @@ impl Rows {
         let what = match self.kind {
             Kind::Policy => "policy",
             Kind::Role => "role",
+            Kind::Team => "team",
             Kind::BindingRule => "binding rule",
             // The replacement of a token has its own error, and an auth method is created.
             Kind::Token | Kind::AuthMethod => return Ok(()),
@@ -97,6 +105,9 @@ impl Rows {
             }),
             GovernanceChange::SetRole(new) => {
                 tables.roles().get(&new.id).is_some_and(|row| row.content == *new)
+            }
+            GovernanceChange::SetTeam(new) => {
+                tables.teams().get(&new.id).is_some_and(|row| row.content == *new)
             }
             GovernanceChange::SetToken(new) => {
                 builtin::token(tables, &new.accessor).is_some_and(|row| {

@@ -6,13 +6,13 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use spine_core::{
-    TokenWithLinks,
-    access::{self as stored, ANONYMOUS, AuthMethodKind, GovernanceRow, PolicyLinks},
+    ByteSize, TokenWithLinks,
+    access::{self as stored, ANONYMOUS, AuthMethodKind, Governance, GovernanceRow, PolicyLinks},
     codec,
 };
 use spine_model::objects::{
     AuthMethod, BindingRule, HIDDEN, Link, NO_SECRET, NodeIdentity, Policy, Role, ServiceIdentity, Stored,
-    TemplatedPolicy, Token, Variables,
+    Team, TemplatedPolicy, Token, Variables,
 };
 
 use super::builtin;
@@ -53,6 +53,23 @@ pub fn role<'a>(
     at(row, role, Some(hash(&(name, description, links))))
 }
 
+/// Converts a team.
+pub fn team(row: &GovernanceRow<stored::Team>, tables: &Governance) -> Stored<Team> {
+    let stored::Team { id, name, description, services, prefixes, policies, quota, .. } = &row.content;
+    let policies = policies.iter().filter_map(|id| builtin::policy(tables, id));
+    let team = Team {
+        id: id.to_string(),
+        name: name.to_string(),
+        description: description.to_string(),
+        services: texts(services),
+        prefixes: texts(prefixes),
+        policies: policies.map(|row| link(&row.content.id, &row.content.name)).collect(),
+        quota: ByteSize(*quota).exact(),
+        ..Team::default()
+    };
+    at(row, team, None)
+}
+
 /// Converts a token. Only the hash of its secret is stored, so the secret is shown if it is the given one.
 pub fn token(view: &TokenWithLinks, secret: &str) -> Stored<Token> {
     let row = &view.token.content;
@@ -67,6 +84,8 @@ pub fn token(view: &TokenWithLinks, secret: &str) -> Stored<Token> {
         node_identities,
         templated_policies,
         roles: view.roles.iter().map(|role| link(&role.content.id, &role.content.name)).collect(),
+        team: view.team.as_deref().unwrap_or_default().to_owned(),
+        team_rules: row.rules.as_ref().map(|_| row.text.to_string()),
         local: row.local,
         auth_method: row.origin.as_ref().map_or_default(|origin| origin.method.to_string()),
         expiration_time: row.expires,

@@ -6,9 +6,9 @@
 
 use spine_core::{
     AccessBootstrap, Applied, Command, Dialect, GovernanceChange, GovernanceDone, GovernanceTables,
-    GovernanceUpdate, Guard, Index, Outcome, Rejection, access::Governance,
+    GovernanceUpdate, Guard, Index, Outcome, ReadableTables, Rejection, access::Governance,
 };
-use spine_model::objects::{Definition, is_uuid};
+use spine_model::objects::{Definition, HIDDEN, is_uuid};
 
 use super::{
     DeleteOutcome, GovernanceKind as Kind, Object, ObjectError, ObjectStore, PutOptions, PutOutcome,
@@ -52,7 +52,7 @@ impl ObjectStore<'_> {
                 Existence::Stored => rows.check_exists(&id).map(|()| Target::Stored(&id))?,
             };
             let mut planned = draft.plan(self, rows, target, &Assumed::default())?;
-            if let (Draft::Token(token), Existence::Stored) = (&draft, existence) {
+            if let (Draft::Token(token, _), Existence::Stored) = (&draft, existence) {
                 // A holder who has sent the secret gets it back.
                 planned.secret.clone_from(&token.secret_id);
             }
@@ -143,7 +143,9 @@ impl ObjectStore<'_> {
     ) -> Result<PutOutcome, ObjectError> {
         let kind = if matches!(definition, Definition::Token(_)) { Kind::Token } else { Kind::Policy };
         self.check_sender(super::ObjectKind::Governance(kind), options.check_only).await?;
-        if matches!(&definition, Definition::AuthMethod(method) if NewSecret::is_given(method)) {
+        if matches!(&definition, Definition::AuthMethod(method) if NewSecret::is_given(method))
+            || matches!(&definition, Definition::Token(token) if !["", HIDDEN].contains(&&*token.secret_id))
+        {
             // A check would tell whether a guess is the stored secret.
             self.check_writer().await?;
         }
@@ -226,7 +228,7 @@ impl ObjectStore<'_> {
         name: &str,
         expected: Option<Index>,
     ) -> Result<DeleteOutcome, ObjectError> {
-        self.check_writer().await?;
+        self.check_sender(super::ObjectKind::Governance(kind), false).await?;
         for _ in 0..CHANGE_ATTEMPTS {
             let rows = self.rows(kind).await?;
             let Some(row) = rows.find(name, name) else {
@@ -269,6 +271,7 @@ impl ObjectStore<'_> {
         match kind {
             Kind::Policy => policy::removal(id),
             Kind::Role => Ok(GovernanceChange::RemoveRole(id.into())),
+            Kind::Team => Ok(GovernanceChange::RemoveTeam(id.into())),
             Kind::Token => token::removal(self, tables, id),
             Kind::AuthMethod => Ok(GovernanceChange::RemoveAuthMethod(id.into())),
             Kind::BindingRule => Ok(GovernanceChange::RemoveBindingRule(id.into())),
@@ -276,9 +279,14 @@ impl ObjectStore<'_> {
     }
 
     pub(super) async fn rows(&self, kind: Kind) -> Result<Rows, ObjectError> {
-        let tables = self.tables().await?;
+        let (tables, is_restricted) = if matches!(kind, Kind::Token | Kind::Team) {
+            let answer = self.registry.read(&self.cx, &ReadableTables, None).await?;
+            (answer.value, answer.is_restricted)
+        } else {
+            (self.tables().await?, false)
+        };
         self.check_enabled().await?;
-        Ok(Rows::new(kind, tables, self.now()))
+        Ok(Rows { is_restricted, ..Rows::new(kind, tables, self.now()) })
     }
 
     async fn tables(&self) -> Result<Governance, ObjectError> {

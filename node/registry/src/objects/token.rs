@@ -29,6 +29,10 @@ pub(super) struct TokenIds {
 impl TokenIds {
     /// Those that a definition has chosen, or new ones.
     pub(super) fn chosen(store: &ObjectStore<'_>, given: &model::Token) -> Result<Self, ObjectError> {
+        if !given.team.is_empty() && !(given.accessor_id.is_empty() && given.secret_id.is_empty()) {
+            let text = "the team has no such token; the cluster chooses the ID and the secret of a new one";
+            return Err(ObjectError::Invalid(text.into()));
+        }
         let accessor = chosen_or_new(store, &given.accessor_id, "AccessorID")?;
         Ok(Self::new(&accessor, chosen_or_new(store, &given.secret_id, "SecretID")?))
     }
@@ -121,19 +125,19 @@ pub(super) fn copy(
     Ok(token)
 }
 
-/// Change that gives a token the description and the links of a definition.
+/// Stored token with the description and the links of a definition.
 pub(super) fn replacement(
     tables: &Governance,
     accessor: &str,
     given: &model::Token,
     now: WallTime,
-) -> Result<GovernanceChange, ObjectError> {
+) -> Result<Token, ObjectError> {
     let row = builtin::live_token(tables, accessor, now);
     let missing = || ObjectError::Invalid(format!("Cannot find token {accessor:?}"));
     let mut token = row.ok_or_else(missing)?.content.clone();
     check_constants(&token, given)?;
     set_content(&mut token, tables, given)?;
-    Ok(GovernanceChange::SetToken(token))
+    Ok(token)
 }
 
 /// Checks the fields that can't be changed. Clients send them as they got them.

@@ -402,7 +402,9 @@ impl LeaderWriter {
     fn refresh_memory(&mut self) {
         let memory = self.condition.majority_memory(&self.consensus, self.identity);
         let state = self.hub.newest();
-        self.admission.set_capacity(self.policy.state_capacity(&state, memory), &state);
+        let capacity = self.policy.state_capacity(&state, memory);
+        self.admission.set_capacity(capacity, &state);
+        self.duties.set_state_capacity(capacity);
         self.duties.set_memory(memory.unwrap_or_else(|| self.hub.memory().limit()));
     }
 

@@ -5,7 +5,7 @@ use std::{fmt, net::IpAddr, str::FromStr, time::Duration};
 use serde::{Deserialize, Deserializer, de};
 use spine_replica::Malformed;
 
-use super::{Recursor, ServiceTtl, size};
+use super::{Recursor, ServiceTtl};
 
 /// A host name or IP address with a port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -154,7 +154,8 @@ pub(super) fn network(text: &str) -> Result<ipnet::IpNet, ipnet::AddrParseError>
 }
 
 pub(super) fn size(text: &str) -> Result<u64, Malformed> {
-    size::parse(text)
+    spine_core::ByteSize::parse(text)
+        .map(|size| size.0)
         .ok_or_else(|| Malformed::new(text, "a number of bytes, or a size such as 512MiB or 2GB"))
 }
 

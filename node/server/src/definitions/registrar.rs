@@ -355,7 +355,10 @@ impl<N: OwnNode> Registrar<N> {
         let is_full = matches!(
             error,
             Error::Refused(
-                Rejection::QuotaExceeded { .. } | Rejection::MemoryFull { .. } | Rejection::TooMany { .. }
+                Rejection::QuotaExceeded { .. }
+                    | Rejection::TeamQuotaExceeded { .. }
+                    | Rejection::MemoryFull { .. }
+                    | Rejection::TooMany { .. }
             )
         );
         Ok(Some(Refusal { reason, is_full }))

@@ -59,6 +59,11 @@ fn describe_known(
     let encode_token = |token: &Token| v1::CreatedToken {
         accessor: token.accessor.to_string(),
         description: token.description.to_string(),
+        team: token
+            .team
+            .as_ref()
+            .and_then(|id| tables.teams().get(id))
+            .map_or_default(|row| row.content.name.to_string()),
         policies: token.links.policies.iter().map(|id| policy_name(state, id)).collect(),
     };
     let is_of_operator =

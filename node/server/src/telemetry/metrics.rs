@@ -15,6 +15,7 @@ mod memory;
 mod process;
 mod registration;
 mod series;
+mod teams;
 mod xds;
 
 use std::{
@@ -124,6 +125,7 @@ pub struct Metrics {
     budget: memory::MemoryMetrics,
     busiest: clients::ClientMetrics,
     links: links::LinkMetrics,
+    teams: teams::TeamMetrics,
     findings: findings::FindingMetrics,
     memory: Position,
     cpu: Counter<f64, AtomicU64>,
@@ -194,6 +196,7 @@ impl Metrics {
             budget: memory::MemoryMetrics::default(),
             busiest: clients::ClientMetrics::default(),
             links: links::LinkMetrics::default(),
+            teams: teams::TeamMetrics::default(),
             findings: findings::FindingMetrics::default(),
             memory: Gauge::default(),
             cpu: Counter::default(),
@@ -226,6 +229,7 @@ impl Metrics {
         self.budget.register(&mut all);
         self.busiest.register(&mut all);
         self.links.register(&mut all);
+        self.teams.register(&mut all);
         self.findings.register(&mut all);
         all.add("spine_held_instances", &self.held);
         all.add("spine_credentials_expiring", &self.credentials_expiring);
@@ -292,6 +296,7 @@ impl Metrics {
         self.credentials_expiring.set(i64::try_from(expiring).unwrap_or(i64::MAX));
         self.budget.observe(registry);
         self.links.observe(registry);
+        self.teams.observe(&registry.hub().newest());
         self.busiest.observe(registry.hub().workload());
     }
 

@@ -1,9 +1,8 @@
 //! Durations in the format of Go, and sizes. The input is read as both.
 
 use serde_json::Value;
+use spine_core::ByteSize;
 use spine_model::duration::GoDuration;
-
-use crate::size;
 
 pub(crate) fn run(input: &[u8]) -> bool {
     str::from_utf8(input).is_ok_and(|text| check_duration(text) | check_size(text))
@@ -25,11 +24,11 @@ fn check_duration(text: &str) -> bool {
 
 #[expect(clippy::cast_precision_loss, reason = "the comparison allows for it")]
 fn check_size(text: &str) -> bool {
-    let Some(bytes) = size::parse(text) else { return false };
-    assert_eq!(size::parse(&bytes.to_string()), Some(bytes));
+    let Some(ByteSize(bytes)) = ByteSize::parse(text) else { return false };
+    assert_eq!(ByteSize::parse(&ByteSize(bytes).exact()), Some(ByteSize(bytes)));
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let number: f64 = number.trim().parse().expect("a size begins with a number");
-    let expected = number * size::parse(&format!("1{unit}")).unwrap() as f64;
+    let expected = number * ByteSize::parse(&format!("1{unit}")).unwrap().0 as f64;
     assert!((bytes as f64 - expected).abs() <= 1.0 + expected / 1e12, "{bytes}");
     true
 }

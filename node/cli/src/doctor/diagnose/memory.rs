@@ -39,7 +39,7 @@ fn filling(state: u64, capacity: u64) -> Option<Finding> {
     let measured =
         format!("the state takes {percent} % of the {} that most servers have room for", size(capacity));
     let remedy = format!(
-        "delete keys or services, or give each server more memory: --memory-limit {}",
+        "delete data or audit records (spine audit keep), or give each server more memory: --memory-limit {}",
         MemoryLimit::advised_for(state)
     );
     match percent {

@@ -90,7 +90,7 @@ pub(super) fn quota(facts: &ClusterFacts) -> Vec<Finding> {
         greatest = greatest.max(percent);
         let measured = format!("{percent} % of {} of state", size(answer.state_bytes_max));
         if percent >= 100 {
-            let remedy = "delete keys: writes that make the state grow are rejected, but deletes aren't";
+            let remedy = "delete data, for which spine overview names the largest parts: writes that make the state grow are rejected";
             findings.push(Finding::fail(CHECK, name, measured, remedy));
         } else if percent >= 90 {
             let remedy = "delete keys, or keep less history (--history-revisions): writes are slowed down";

@@ -34,6 +34,7 @@ impl Deletions {
         loop {
             let page = match client.audit.page(v1::AuditFilter::default(), from).await {
                 Err(Error::Refused(refusal)) if !refusal.retry => return Ok(Self::default()),
+                Ok(page) if page.restricted => return Ok(Self::default()),
                 page => page?,
             };
             for record in page.records {
@@ -54,6 +55,7 @@ impl Deletions {
         let (kind, name) = match &item.object {
             Some(object @ Definition::Policy(_)) => row("policy", object),
             Some(object @ Definition::Role(_)) => row("role", object),
+            Some(object @ Definition::Team(_)) => row("team", object),
             Some(object @ Definition::Token(_)) => row("token", object),
             Some(object @ Definition::AuthMethod(_)) => row("auth method", object),
             Some(object @ Definition::BindingRule(_)) => row("binding rule", object),

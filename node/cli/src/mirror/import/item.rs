@@ -56,7 +56,7 @@ impl Item {
         let (object, errors) = Reader::LENIENT.read_all::<T>(&body.clone().into());
         let object = variant(object.unwrap_or_default().0);
         let name = match &object {
-            Definition::Policy(_) | Definition::Role(_) => object.name().to_owned(),
+            Definition::Policy(_) | Definition::Role(_) | Definition::Team(_) => object.name().to_owned(),
             Definition::Token(token) => token.accessor_id.clone(),
             Definition::AuthMethod(_) | Definition::BindingRule(_) | Definition::PreparedQuery(_) => {
                 object.id()

@@ -9,7 +9,7 @@ use super::{Governance, GovernanceRow};
 use crate::{
     access::{Authority, CredentialId, Reason, RequestAuthor, Token},
     id::Index,
-    identity::Identity,
+    identity::{Identity, IdentityRole},
     limits,
     outcome::Rejection,
     validate::check_count,
@@ -37,7 +37,7 @@ impl Governance {
     /// Creator of the rows that an author makes. `None` without a credential.
     pub(crate) fn creator(&self, author: &RequestAuthor) -> Option<Creator> {
         let (credential, name) = (author.credentials.first()?, self.author_name(author)?);
-        let operator = self.identities.operator_of(author).map(|operator| operator.name.clone());
+        let operator = self.operator_behind(author).map(|operator| operator.name.clone());
         let inherited = || {
             let CredentialId::Token(accessor) = credential else { return None };
             self.tokens.get(accessor)?.content.creator.as_ref()?.operator.clone()
@@ -63,10 +63,30 @@ impl Governance {
         Some(format!("{}/{}", origin.method, origin.subject).into())
     }
 
+    /// Operator whose token or grant an author has used. Only a credential that has ended is searched among all.
+    pub(crate) fn operator_behind(&self, author: &RequestAuthor) -> Option<&Identity> {
+        let present = match (&author.authority, author.credentials.first()?) {
+            (Some(name), _) if self.authorities.get(name).is_some_and(|row| !row.content.is_revoked) => {
+                self.identities.with_authority(name)
+            }
+            (None, CredentialId::Token(accessor)) if self.tokens.contains(accessor) => {
+                self.identities.with_token(accessor)
+            }
+            (Some(_), _) | (None, CredentialId::Token(_)) => {
+                return self.identities.operators().find(|operator| operator.is_behind(author));
+            }
+            (None, _) => None,
+        };
+        present.filter(|identity| identity.role == IdentityRole::Operator)
+    }
+
     /// Name of an author for people, also of an operator who has left. `None` without a credential.
     pub fn author_name(&self, author: &RequestAuthor) -> Option<Arc<str>> {
         let credential = author.credentials.first()?;
-        Some(match (self.identities.operator_of(author), &author.authority) {
+        if !author.name.is_empty() {
+            return Some(author.name.clone());
+        }
+        Some(match (self.operator_behind(author), &author.authority) {
             (Some(operator), None) => format!("operator {}", operator.name).into(),
             (Some(operator), Some(_)) => {
                 format!("operator {} (grant {})", operator.name, author.principal).into()

@@ -92,11 +92,9 @@ impl Governance {
     pub fn widest_grant(&self, name: &Arc<str>) -> Result<Principal, Reason> {
         let chain = self.authority_chain(name);
         let own = &chain.first().ok_or(Reason::UnknownAuthority)?.content;
-        let within = |rules: RuleSet, ceiling| match rules.excess(ceiling) {
-            Some(_) => rules.narrowed(ceiling).map_err(|_| Reason::TooManyRules),
-            None => Ok(rules),
-        };
-        let rules = chain.iter().map(|row| &row.content.ceiling).try_fold(own.ceiling.clone(), within)?;
+        let mut ceilings = chain.iter().map(|row| &row.content.ceiling);
+        let rules =
+            ceilings.try_fold(own.ceiling.clone(), RuleSet::within).map_err(|_| Reason::TooManyRules)?;
         // No revocation can have so long an id.
         let kept = own.kept_grants.iter().find(|id| !self.is_block_revoked(Some(name), id));
         let id = kept.cloned().unwrap_or_else(|| vec![0; limits::NAME_BYTES_MAX + 1].into());

@@ -9,6 +9,7 @@ use crate::{
     access::{
         ANONYMOUS, CredentialId, Policy, PolicyLinks, Role, SecretHash, Token, consul::is_builtin_policy,
     },
+    audit::shortened,
     id::Index,
     limits,
     outcome::Rejection,
@@ -35,7 +36,7 @@ impl Governance {
         &self.tokens
     }
 
-    /// Name of a credential's holder for people: the description of a token, `METHOD/SUBJECT` of a login, or
+    /// Name of a credential's holder for people: the description of a token with its team, `METHOD/SUBJECT` of a login, or
     /// else the principal.
     pub fn display_name(&self, credential: &CredentialId, principal: &Arc<str>) -> Arc<str> {
         let CredentialId::Token(accessor) = credential else {
@@ -51,6 +52,11 @@ impl Governance {
             Some(Token { origin: Some(origin), .. }) => {
                 let subject = if origin.subject.is_empty() { short } else { &origin.subject };
                 format!("{}/{subject}", origin.method).into()
+            }
+            // A member chooses the description, and must not pass for somebody else by it.
+            Some(token) if let Some(team) = token.team.as_ref().and_then(|id| self.team(id)) => {
+                let own = if token.description.is_empty() { short } else { shortened(&token.description) };
+                format!("team {} (token {own})", team.name).into()
             }
             Some(token) if !token.description.is_empty() => token.description.clone(),
             Some(_) | None => format!("token {short}").into(),
@@ -204,6 +210,7 @@ impl Governance {
             self.by_method.insert(method, ());
         }
         self.move_expiry(accessor, None, token.expires);
+        self.teams.list_token(token, true);
     }
 
     /// Removes a token from the derived tables.
@@ -217,6 +224,7 @@ impl Governance {
             self.by_method.remove(&method);
         }
         self.move_expiry(accessor, token.expires, None);
+        self.teams.list_token(token, false);
     }
 
     /// Changes the time at which a token expires in the derived table.

@@ -79,6 +79,7 @@ impl Governance {
     }
 
     fn execute(&mut self, index: Index, change: &GovernanceChange) -> Result<GovernanceDone, Rejection> {
+        self.check_teams(change)?;
         let found = match change {
             GovernanceChange::SetSettings(settings) => {
                 self.set_settings(index, settings.clone());
@@ -122,6 +123,8 @@ impl Governance {
                 return stored(self.set_binding_rule(index, rule.clone()));
             }
             GovernanceChange::RemoveBindingRule(id) => self.remove_binding_rule(index, id),
+            GovernanceChange::SetTeam(team) => return stored(self.set_team(index, team)),
+            GovernanceChange::RemoveTeam(id) => self.remove_team(index, id),
             GovernanceChange::LogIn(login) => return self.log_in(index, login),
             GovernanceChange::LogOut(secret) => self.log_out(index, secret),
         };
@@ -167,6 +170,7 @@ impl Governance {
             GovernanceRowId::Authority(name) => self.authorities.get(name).map(|row| row.modify_index),
             GovernanceRowId::Revocation(id) => self.revocations.get(id).map(|row| row.modify_index),
             GovernanceRowId::Expired => None,
+            GovernanceRowId::Team(id) => self.teams().get(id).map(|row| row.modify_index),
             GovernanceRowId::AuthMethod(name) => self.auth_methods.get(name).map(|row| row.modify_index),
             GovernanceRowId::BindingRule(id) => self.binding_rules.get(id).map(|row| row.modify_index),
             GovernanceRowId::Invitation(id) => {

@@ -33,6 +33,7 @@ impl Needs<'_> {
             self.add_instance(Access::Write, &key);
             if self.follows_effects && state.catalog().instance(&key).is_none() {
                 self.add_instances_called(node, &service.id);
+                self.add_namesake(&service.name, service.id.as_str());
             }
         }
         for check in &register.checks {
@@ -44,6 +45,10 @@ impl Needs<'_> {
             self.add_check(Access::Write, &key);
             if self.follows_effects && state.health().check(&key).is_none() {
                 self.add_rows_hidden_by(&key, check.service.is_none());
+                let stored = || state.catalog().instance(&instance_key(node, check.service.as_ref()?));
+                if let Some(service) = register.service.as_ref().or_else(|| Some(&stored()?.service)) {
+                    self.add_namesake_of_check(&service.name, &key);
+                }
             }
         }
     }

@@ -272,12 +272,18 @@ impl<'a> Draft<'a> {
     fn create_token(&mut self, identity: &Identity, newcomer: &Newcomer) -> Result<(), Rejection> {
         let Identity { role, name, .. } = identity;
         let node = NodeIdentity { node: name.clone(), datacenter: identity.datacenter.clone() };
+        // The policy of a team stands for its role, which has the same id.
+        let (roles, policies) = self
+            .existing(&identity.policies)
+            .into_iter()
+            .partition(|id| self.governance.teams().contains(id));
         let token = Token {
+            roles,
             accessor: identity.token.clone(),
             secret: newcomer.token,
             description: format!("{role} {name}").into(),
             links: PolicyLinks {
-                policies: self.existing(&identity.policies),
+                policies,
                 nodes: (*role == IdentityRole::Host).then_some(node).into_iter().collect(),
                 ..PolicyLinks::default()
             },

@@ -3,6 +3,7 @@
 //! registered, and pass again once the agent is back. Only after a long time is the node removed.
 
 use crate::{
+    Feature, GovernanceChange,
     catalog::Node,
     command::{CheckDefinition, Command, Registration, Status},
     health::Check,
@@ -57,8 +58,12 @@ impl State {
 
     /// True if a command only registers a host whose node exists. At a full quota its agent couldn't start
     /// otherwise, and all services of the host would turn critical. Also true for a change of identities
-    /// whose host has a row.
+    /// whose host has a row, and for a token that only an administrator can write.
     pub fn is_exempt_from_quota(&self, command: &Command) -> bool {
+        if let Command::Governance(update) = command {
+            return self.has(Feature::FullClustersTakeTokens)
+                && matches!(&update.change, GovernanceChange::SetToken(token) if token.team.is_none());
+        }
         if let Command::Identity(change) = command {
             return change
                 .host()

@@ -93,6 +93,7 @@ impl Survey {
             TableNumber::Tokens => ("tokens", present.tokens().contains(&id()?)),
             TableNumber::Policies => ("policies", present.policies().contains(&id()?)),
             TableNumber::Roles => ("roles", present.roles().contains(&id()?)),
+            TableNumber::Teams => ("teams", present.teams().contains(&id()?)),
             TableNumber::Users => ("users", present.users().contains(&id()?)),
             TableNumber::AuthMethods => ("auth methods", present.auth_methods().contains(&id()?)),
             TableNumber::Secrets => ("secrets", self.secrets.get(&id()?).is_some()),

@@ -121,7 +121,8 @@ generators! {
     MemberAddresses: 1, Cluster, "member_addresses <server> https=h";
     Governance: 1, Client, "governance (policy x \"write key a\"|token x|remove token (x|t-n3)|revoke x)";
     AuditKeep: 1, Client, "audit_keep 1000 86400s";
-    Secret: 2, Client, "secret (put (a|b) [12] value=x|delete (a|b)|data_key k2 sealed=x after=k1)";
+    Audit: 1, Cluster, "audit (read (a|b) 1 t0|bound 100000)";
+    Secret: 2, Client, "secret (put (a|b) [12] value=x|destroy (a|b) 1|delete (a|b)|data_key k2 sealed=x after=k1)";
     PreparedQuery: 3, Client, "prepared_query ((create|replace) q[12]( name=(a|b))? service=a( ends-with=<lease>)?|remove q[12]|remove_at [0-9]{2} q[12])";
     ConfigEntry: 3, Client, "config_entry (set (service-defaults <service> protocol=http|service-resolver <service>( redirect=(a|b))?|service-intentions (a|b) allow=a|proxy-defaults global)|(remove|remove|discard) service-(defaults|resolver) <service>)";
     EventFire: 1, Client, "event_fire (a|b)";

@@ -184,6 +184,7 @@ impl Model {
             Command::HoldRelease => Ok(Outcome::HoldReleased { suspects: 0 }),
             Command::Governance(_)
             | Command::AuditKeep(_)
+            | Command::Audit(_)
             | Command::Secret(_)
             | Command::PreparedQuery(_)
             | Command::ConfigEntry(_)

@@ -193,7 +193,8 @@ fn described(kind: &str, principal: &Principal) -> v1::WhoAmIResponse {
 
 /// Adds what only a token has to a description.
 fn with_token(described: v1::WhoAmIResponse, tables: &Governance, token: Token) -> v1::WhoAmIResponse {
-    let TokenWithLinks { token, roles, policies } = with_links(tables, token);
+    let teams = tables.teams_of(&token).map(|team| team.name.to_string()).collect();
+    let TokenWithLinks { token, roles, policies, .. } = with_links(tables, token);
     let token = &token.content;
     let is_linked = |id: &str| {
         let mut links = roles.iter().map(|role| &role.content.links).chain([&token.links]);
@@ -206,6 +207,7 @@ fn with_token(described: v1::WhoAmIResponse, tables: &Governance, token: Token) 
     policies.sort();
     v1::WhoAmIResponse {
         description: token.description.to_string(),
+        teams,
         policies,
         roles: roles.iter().map(|row| row.content.name.to_string()).collect(),
         auth_method: token.origin.as_ref().map_or_default(|origin| origin.method.to_string()),

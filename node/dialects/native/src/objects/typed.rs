@@ -80,7 +80,7 @@ pub(super) fn encode(stored: Stored<Definition>) -> Option<Content> {
             modify_index,
             ..encode_query(query)
         }),
-        Definition::AuthMethod(_) | Definition::BindingRule(_) => return None,
+        Definition::Team(_) | Definition::AuthMethod(_) | Definition::BindingRule(_) => return None,
     })
 }
 
@@ -102,6 +102,8 @@ fn decode_token(token: v1::AccessToken) -> Decoded<Token> {
         node_identities: decode_all(token.node_identities),
         templated_policies: decode_all(token.templated_policies),
         roles: decode_all(token.roles),
+        team: token.team,
+        team_rules: token.team_rules,
         local: token.local,
         auth_method: token.auth_method,
         expiration_time: token.expires_ms.map(WallTime),
@@ -121,6 +123,8 @@ fn encode_token(token: Token) -> v1::AccessToken {
         service_identities: encode_all(token.service_identities),
         node_identities: encode_all(token.node_identities),
         templated_policies: encode_all(token.templated_policies),
+        team: token.team,
+        team_rules: token.team_rules,
         local: token.local,
         expires_ms: token.expiration_time.map(|time| time.0),
         auth_method: token.auth_method,

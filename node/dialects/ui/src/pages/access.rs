@@ -102,10 +102,9 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
                     .or_else(|| Some(&tables.policies().get(id)?.content.name))
                     .map(str::to_owned)
             });
-            let roles = TokenWithLinks::of(tables, row)
-                .roles
-                .into_iter()
-                .map(|role| format!("role {}", role.content.name));
+            let TokenWithLinks { roles, team, .. } = TokenWithLinks::of(tables, row);
+            let roles = roles.into_iter().map(|role| format!("role {}", role.content.name));
+            let roles = roles.chain(team.map(|name| format!("team {name}")));
             let services = links.services.iter().map(|identity| format!("service {}", identity.service));
             let nodes = links.nodes.iter().map(|identity| format!("node {}", identity.node));
             let templates = links.templates.iter();

@@ -20,7 +20,8 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let before = visit.field("before").parse().ok().map(Index);
     let is_open = visit.ask(&GovernanceStatus)?.settings.mode == Mode::Open;
     // Asking without the right would be logged as a refusal with each update of the page.
-    let has_authors = !is_open && visit.view.explain(&NewestAuditRecords::need()).allowed;
+    let has_authors =
+        !is_open && (visit.view.explain(&NewestAuditRecords::need()).allowed || visit.view.is_member());
     if let Some(form) = page.search.as_mut().filter(|_| has_authors) {
         form.fields.push(Field::new(
             "with",

@@ -21,6 +21,7 @@ mod secrets;
 mod service;
 mod services;
 pub(super) mod targets;
+mod teams;
 pub(super) mod topology;
 
 use http::StatusCode;
@@ -41,6 +42,8 @@ pub(super) fn of(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
         PagePath::Proxies => proxies::list(visit),
         PagePath::Policies => policies::list(visit),
         PagePath::Policy(name) => policies::one(visit, name),
+        PagePath::Teams => teams::list(visit),
+        PagePath::Team(name) => teams::one(visit, name),
         PagePath::Secrets => secrets::list(visit),
         PagePath::Services => services::list(visit),
         PagePath::Service(name) => service::one(visit, name),

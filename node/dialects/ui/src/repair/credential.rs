@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use spine_core::{
-    Command, GovernanceChange, GovernanceTables, GovernanceUpdate, GrantRevocation, ListIdentities,
-    NewestAuditRecords, WallTime,
+    Command, GovernanceChange, GovernanceTables, GovernanceUpdate, GrantRevocation, NewestAuditRecords,
+    ReadableTables, WallTime,
     access::{ANONYMOUS, CredentialId, Governance},
 };
 use spine_registry::{Error, access::hash_secret, shell};
@@ -100,7 +100,7 @@ pub(super) fn grant(visit: &Visit, id: &Bytes) -> Result<Plan, Error> {
 }
 
 pub(super) fn token(visit: &Visit, accessor: &str) -> Result<Plan, Error> {
-    let tables = visit.ask(&GovernanceTables)?;
+    let tables = visit.ask(&ReadableTables)?;
     let Some(row) = tables.tokens().get(&accessor.into()).filter(|_| accessor != ANONYMOUS) else {
         return Ok(Plan::impossible("There is no such token to revoke."));
     };
@@ -116,7 +116,7 @@ pub(super) fn token(visit: &Visit, accessor: &str) -> Result<Plan, Error> {
         ));
     }
     // Its removal would end the identity, and all grants that an operator has signed.
-    if let Some(owner) = visit.ask(&ListIdentities)?.iter().find(|identity| *identity.token == *accessor) {
+    if let Some(owner) = tables.identities().with_token(&row.content.accessor) {
         let (role, name) = (owner.role.as_str(), &*owner.name);
         return Ok(Plan::impossible(format!(
             "This token is the identity of the {role} {name}. This command revokes it, and says what ends with it: {}",

@@ -13,8 +13,11 @@ use crate::visit::Visit;
 /// right to the record. The name of the set does.
 pub(crate) fn warning(visit: &Visit, kind: &str, name: &str) -> Option<String> {
     let all = visit.site.registry.newest_view(&Context::new(Dialect::Internal));
-    let folders =
-        all.ask(&KeyNames { prefix: applied::PREFIX.into(), separator: Some("/".into()) }).ok()?.value;
+    let folders_below =
+        |prefix| all.ask(&KeyNames { prefix, separator: Some("/".into()) }).map_or_default(|it| it.value);
+    // The name of a team's set may have two parts.
+    let mut folders = folders_below(applied::PREFIX.into());
+    folders.extend(folders.clone().into_iter().flat_map(folders_below));
     folders.iter().find_map(|folder| {
         let set = str::from_utf8(folder).ok()?.strip_prefix(applied::PREFIX)?.strip_suffix('/')?;
         let record = applied::key(set, kind, name);

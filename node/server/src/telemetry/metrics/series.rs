@@ -68,6 +68,8 @@ pub const SERIES: &[Row] = &[
     ),
     row("spine_link_readable", "1 while a link has a copy that is read, by link"),
     row("spine_link_instances", "Instances in the copy of a linked cluster, by link"),
+    row("spine_team_used_bytes", "Bytes that count towards the quota of a team, by team"),
+    row("spine_team_quota_bytes", "Quota of a team, by team"),
     row(
         "spine_findings",
         "Worst finding of spine overview, by subject, such as services, backups or rollout; 0: passing, 1: warning, 2: critical, NaN: unknown; up to 5 s old",
