@@ -212,7 +212,7 @@ pub const TEAM_TOKENS_MAX: usize = bound(5_000, 1);
 pub const TEAM_QUOTA_MIN: u64 = bound(64 << 10, 1 << 10) as u64;
 /// Greatest size of the reserve beyond a team's quota, in bytes. The reserve is an eighth of the quota, but no less
 /// than the smallest quota. It is for locks and leases, and its first half also for instances.
-pub const TEAM_RESERVE_BYTES_MAX: u64 = 16 << 20;
+pub const TEAM_RESERVE_BYTES_MAX: u64 = bound(16 << 20, 1_200) as u64;
 /// Bytes with which a key counts towards a team's quota, besides its name and its value.
 pub const TEAM_KEY_BYTES: u64 = 100;
 /// Bytes with which any other row counts towards a team's quota, besides its encoded size.

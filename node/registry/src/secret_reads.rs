@@ -63,3 +63,33 @@ pub async fn record(registry: Arc<dyn Registry>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use spine_core::{Dialect, Index, WallTime, access::RequestAuthor, audit::SecretRead};
+
+    use super::UnrecordedReads;
+    use crate::limits;
+
+    fn read(version: usize) -> SecretRead {
+        SecretRead {
+            name: "db".into(),
+            version: version as u64,
+            written: Index(1),
+            reader: RequestAuthor::new(Dialect::Consul, None),
+            wall: WallTime::default(),
+        }
+    }
+
+    #[test]
+    fn a_read_beyond_the_bound_is_noted_when_it_is_repeated_later() {
+        let (unrecorded, beyond) = (UnrecordedReads::default(), read(limits::UNRECORDED_READS_MAX));
+        (0..=limits::UNRECORDED_READS_MAX).for_each(|version| unrecorded.add(read(version)));
+        assert_eq!(unrecorded.reads.lock().len(), limits::UNRECORDED_READS_MAX);
+        assert!(!unrecorded.reads.lock().contains_key(&beyond.id()));
+
+        unrecorded.reads.lock().pop_first();
+        unrecorded.add(beyond.clone());
+        assert!(unrecorded.reads.lock().contains_key(&beyond.id()));
+    }
+}

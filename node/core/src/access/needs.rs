@@ -27,7 +27,7 @@ use crate::{
     mirror::MirrorUpdate,
     replay,
     state::State,
-    stored::{ConfigChange, PreparedQuery},
+    stored::ConfigChange,
 };
 
 /// Needs of a command in a state, for an author that has created none of its leases. Each renewal of a

@@ -148,7 +148,7 @@ fn team(args: &mut ArgumentConsumer<'_>) -> Result<Team, Box<dyn Error>> {
     }))
 }
 
-/// `token ID … [team=ID RULE…]`
+/// `token ID … [description=TEXT] [team=ID RULE…]`
 fn token(args: &mut ArgumentConsumer<'_>) -> Result<Token, Box<dyn Error>> {
     let id = pos(args)?;
     let own = Some(RuleSet::new(rules(args)?)?).filter(|own| !own.rules().is_empty());
@@ -156,6 +156,7 @@ fn token(args: &mut ArgumentConsumer<'_>) -> Result<Token, Box<dyn Error>> {
     Ok(with(|token: &mut Token| {
         (token.accessor, token.expires) = (id.into(), expires);
         token.secret = secret(args.take_key("secret").unwrap_or(id));
+        token.description = args.take_key("description").unwrap_or_default().into();
         (token.team, token.rules) = (args.take_key("team").map(Arc::from), own);
         token.spelled_accessor = args.take_key("spelled").map(Arc::from);
         (token.links, token.roles) = (links(args), list(args.take_key("roles")));

@@ -505,7 +505,11 @@ pub(crate) mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use spine_consul::MetricValue;
-    use spine_core::{Dialect, Index, NodeName, Time};
+    use spine_core::{
+        Dialect, GovernanceChange, GovernanceUpdate, Index, NodeName, Time,
+        access::{AccessSettings, Mode, Team},
+    };
+    use spine_registry::{Context, local::Local};
     use spine_replica::{metrics_sink::Ended, world::clock::OsClock};
 
     use super::*;
@@ -532,8 +536,20 @@ pub(crate) mod tests {
         }
     }
 
-    #[test]
-    fn the_page_shows_exactly_the_metrics_of_the_table() {
+    async fn registry_with_a_team() -> Local {
+        let registry = Local::new(status().name);
+        let (mut settings, mut team) = (AccessSettings::default(), Team::default());
+        settings.mode = Mode::All;
+        (team.id, team.name, team.quota) = ("id".into(), "pay".into(), 1 << 20);
+        for change in [GovernanceChange::SetSettings(settings), GovernanceChange::SetTeam(team)] {
+            let update = GovernanceUpdate::always(change);
+            registry.propose(&Context::new(Dialect::Internal), update.into()).await.unwrap();
+        }
+        registry
+    }
+
+    #[tokio::test]
+    async fn the_page_shows_exactly_the_metrics_of_the_table() {
         let metrics = Metrics::new(Arc::new(OsClock));
         let _open = metrics.connection("http");
         metrics.connection_refused("http");
@@ -553,7 +569,7 @@ pub(crate) mod tests {
         );
         metrics.flushed(Duration::from_millis(1), 3, 300);
         metrics.forbidden(Reason::NoRule, false);
-        let registry = spine_registry::local::Local::new(status().name);
+        let registry = registry_with_a_team().await;
         metrics.observe_registry(&registry);
         metrics.observe_findings(&registry, &spine_registry::overview::Upkeep::default());
         let text = metrics.text(&status(), 5);
@@ -579,6 +595,7 @@ pub(crate) mod tests {
             "spine_requests_total{dialect=\"consul\",outcome=\"ok\"} 1",
             "spine_commands_total{dialect=\"consul\",command=\"put\",outcome=\"applied\"} 1",
             "spine_probes{status=\"passing\"} 7",
+            "spine_team_quota_bytes{team=\"pay\"} 1048576.0",
         ] {
             assert!(text.lines().any(|shown| shown == line), "{line} is not in\n{text}");
         }
