@@ -335,9 +335,7 @@ pub enum Rejection {
         newest: Revision,
     },
     /// The state has reached its quota.
-    #[error(
-        "the state holds {used} bytes of {limit}: delete data before writing more; `spine overview` names what fills it"
-    )]
+    #[error("the state holds {used} bytes of {limit}: delete keys or services before writing more")]
     QuotaExceeded {
         /// Size of the state in bytes.
         used: u64,
@@ -552,7 +550,7 @@ impl Rejection {
             Self::QuotaExceeded { .. } => (
                 "quota_exceeded",
                 "the state has reached its quota",
-                "deletions still work, and --state-quota-bytes sets the quota",
+                "deletions still work, `spine overview` names what fills it, and --state-quota-bytes sets the quota",
                 true,
             ),
             Self::TeamQuotaExceeded { .. } => (

@@ -13,7 +13,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
         "Requests and connections",
         &["command", "request", "forbidden", "waiters", "connections", "client", "busiest"],
     ),
-    ("Storage and backups", &["state", "log", "checkpoint", "backup"]),
+    ("Storage and backups", &["state", "team", "log", "checkpoint", "backup"]),
     ("Health checks", &["probe", "held"]),
     ("Service mesh", &["xds"]),
     ("Linked clusters", &["link"]),
