@@ -509,7 +509,7 @@ pub(crate) mod tests {
         Dialect, GovernanceChange, GovernanceUpdate, Index, NodeName, Time,
         access::{AccessSettings, Mode, Team},
     };
-    use spine_registry::{Context, local::Local};
+    use spine_registry::{Context, Registry, local::Local};
     use spine_replica::{metrics_sink::Ended, world::clock::OsClock};
 
     use super::*;
