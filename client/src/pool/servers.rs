@@ -67,10 +67,6 @@ pub(super) struct Servers {
 struct HostAgent {
     node: String,
     /// Address of its host when it first answered. Empty for an agent of release 0.7.0.
-    #[cfg_attr(
-        not(feature = "resolver"),
-        expect(dead_code, reason = "only the resolver compares addresses")
-    )]
     address: String,
     /// Address at which it has answered. The other addresses of its name may be those of other hosts.
     machine: Option<MachineAddress>,

@@ -211,7 +211,8 @@ pub const TEAM_TOKENS_MAX: usize = bound(5_000, 1);
 /// Smallest quota of a team, in bytes.
 pub const TEAM_QUOTA_MIN: u64 = bound(64 << 10, 1 << 10) as u64;
 /// Greatest size of the reserve beyond a team's quota, in bytes. The reserve is an eighth of the quota, but no less
-/// than the smallest quota. It is for locks and leases, and its first half also for instances.
+/// than the smallest quota. It is for locks and leases, and its first half also for instances, tokens,
+/// intentions and new versions of secrets.
 pub const TEAM_RESERVE_BYTES_MAX: u64 = bound(16 << 20, 1_200) as u64;
 /// Bytes with which a key counts towards a team's quota, besides its name and its value.
 pub const TEAM_KEY_BYTES: u64 = 100;
@@ -400,8 +401,6 @@ pub const RECENT_KEYS_VISITED_MAX: usize = 2_048;
 pub const TIMELINE_MARKS_MAX: usize = 20_000;
 /// Greatest number of minutes with changes whose numbers of instances the timeline keeps.
 pub const TIMELINE_MINUTES_MAX: usize = 400;
-/// Greatest number of failing services and nodes in one answer.
-pub const FAILURES_LISTED_MAX: usize = 50;
 
 /// Links to other clusters.
 pub const LINKS_MAX: usize = bound(32, 2);

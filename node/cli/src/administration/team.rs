@@ -18,6 +18,9 @@ pub(super) struct Team {
     /// secrets below the name
     #[arg(long = "service", value_name = "NAME")]
     services: Vec<String>,
+    /// With --merge, a further service; may be repeated. --service would replace those that it has
+    #[arg(long = "add-service", value_name = "NAME", requires = "merge", conflicts_with = "services")]
+    added_services: Vec<String>,
     /// Prefix of further keys that it owns; may be repeated
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<String>,
@@ -44,11 +47,16 @@ impl Definition for Team {
     }
 
     fn has_content(&self) -> bool {
-        !(self.services.is_empty() && self.prefixes.is_empty() && self.policies.is_empty())
+        !(self.services.is_empty()
+            && self.prefixes.is_empty()
+            && self.policies.is_empty()
+            && self.quota.is_none())
     }
 
     fn apply(self, team: &mut model::Team, _: &mut Streams<'_>) -> Result<(), Failure> {
         set_list(&mut team.services, self.services);
+        team.services.retain(|name| !self.added_services.contains(name));
+        team.services.extend(self.added_services);
         set_list(&mut team.prefixes, self.prefixes);
         set_list(&mut team.policies, links(&self.policies));
         set(&mut team.quota, self.quota);

@@ -7,10 +7,11 @@ use super::{State, team_use::UsePart};
 use crate::{
     access::{Access, Need, RequestAuthor, Resource, Team},
     codec,
-    command::{Command, GovernanceChange},
+    command::{Command, GovernanceChange, SecretUpdate},
     etcd::EtcdUpdate,
     limits,
     outcome::Rejection,
+    stored::ConfigKind,
     writer::Writer,
 };
 
@@ -114,10 +115,20 @@ impl State {
         let reserve = (team.quota / 8).clamp(limits::TEAM_QUOTA_MIN, limits::TEAM_RESERVE_BYTES_MAX);
         if self.is_upkeep(command) {
             excess + reserve
-        } else if command.is_registration() {
+        } else if command.is_registration() || mends_security(command) {
             excess + reserve / 2
         } else {
             0
         }
+    }
+}
+
+/// True for what a team must do after a leak: replace a secret or a token, or deny a caller.
+fn mends_security(command: &Command) -> bool {
+    match command {
+        Command::Secret(update) => matches!(&**update, SecretUpdate::Put(put) if put.version > 1),
+        Command::ConfigEntry(update) => update.change.key().kind == ConfigKind::ServiceIntentions,
+        Command::Governance(update) => matches!(update.change, GovernanceChange::SetToken(_)),
+        _ => false,
     }
 }

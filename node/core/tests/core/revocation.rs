@@ -40,6 +40,7 @@ enum Holder {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a play has few steps")]
 enum Step {
     /// Change the governance tables.
     Change(GovernanceChange),

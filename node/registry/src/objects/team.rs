@@ -31,7 +31,7 @@ pub(super) fn set(
     team.quota = match (given.quota.as_str(), tables.teams().get(&team.id)) {
         ("", Some(stored)) => stored.content.quota,
         // Whole mebibytes are easier to read.
-        ("", None) => (state_limit(store.registry) / 4 >> 20 << 20).max(limits::TEAM_QUOTA_MIN),
+        ("", None) => ((state_limit(store.registry) / 4) >> 20 << 20).max(limits::TEAM_QUOTA_MIN),
         (text, _) => {
             let malformed =
                 || ObjectError::Malformed(format!("Quota: {text:?} is no size such as 200MiB or 1GB"));

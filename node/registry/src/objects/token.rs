@@ -29,7 +29,8 @@ pub(super) struct TokenIds {
 impl TokenIds {
     /// Those that a definition has chosen, or new ones.
     pub(super) fn chosen(store: &ObjectStore<'_>, given: &model::Token) -> Result<Self, ObjectError> {
-        if !given.team.is_empty() && !(given.accessor_id.is_empty() && given.secret_id.is_empty()) {
+        let has_choice = !given.accessor_id.is_empty() || !given.secret_id.is_empty();
+        if has_choice && !given.team.is_empty() {
             let text = "the team has no such token; the cluster chooses the ID and the secret of a new one";
             return Err(ObjectError::Invalid(text.into()));
         }
