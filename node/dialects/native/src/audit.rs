@@ -74,6 +74,8 @@ impl Audit for Api {
         request: Request<v1::KeepAuditRecordsRequest>,
     ) -> Result<Response<v1::KeepAuditRecordsResponse>, Status> {
         let (cx, request) = self.open(request);
+        // The query alone would answer everybody who may write something.
+        self.registry.newest_view(&cx).require(NewestAuditRecords::need())?;
         let newest = AuditRecords { from: Index(u64::MAX), ..AuditRecords::default() };
         let before = self.ask(&cx, &newest).await?.0.retention;
         let retention = AuditRetention {
