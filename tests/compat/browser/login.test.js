@@ -240,6 +240,14 @@ test("Consul's two calls make a token, and the ID token is no credential", async
   assertFails(await laptop("kv", "get", "app/size", "--token", idToken), /no auth method/);
 });
 
+test("a provider that offers both ways may take the client's secret only in the form", async () => {
+  provider.wantsSecretInForm = true;
+  const { code, err } = await commandLogin("bob");
+  provider.wantsSecretInForm = false;
+  assert.equal(code, 0, err);
+  await laptop("logout");
+});
+
 test("one command names what stems from a person, and ends it", async () => {
   await put("acl/policy", { Name: "admins", Rules: 'acl = "write"' });
   spine("binding-rule", "write", "--method", "corp", "--selector", "admins in list.groups", "--bind-type", "policy", "--bind-name", "admins");

@@ -51,10 +51,14 @@ async function startProvider(redirects) {
   const idTokens = [];
   provider.on("grant.success", (context) => idTokens.push(context.body.id_token));
   const answer = provider.callback();
-  server.on("request", (request, response) =>
-    request.url.startsWith("/interaction/") ? askPerson(provider, request, response) : answer(request, response),
-  );
-  return { issuer, idTokens, stop: () => server.close().closeAllConnections() };
+  const running = { issuer, idTokens, wantsSecretInForm: false, stop: () => server.close().closeAllConnections() };
+  server.on("request", (request, response) => {
+    if (running.wantsSecretInForm && request.url === "/token" && request.headers.authorization) {
+      return response.writeHead(401, { "Content-Type": "application/json" }).end('{"error": "invalid_client"}');
+    }
+    return request.url.startsWith("/interaction/") ? askPerson(provider, request, response) : answer(request, response);
+  });
+  return running;
 }
 
 module.exports = { CLIENT_SECRET, startProvider };

@@ -88,23 +88,26 @@ impl Providers {
         secret: Option<&str>,
     ) -> Result<Tokens, IdentityError> {
         let _turn = self.turn()?;
-        let mut fields = vec![("grant_type", "authorization_code")];
-        fields.extend(grant);
-        let in_header = secret.filter(|_| !provider.wants_secret_in_form);
-        if in_header.is_none() {
-            fields.push(("client_id", &config.client_id));
-            fields.extend(secret.map(|secret| ("client_secret", secret)));
-        }
-        let escaped = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-        let basic = |secret| {
-            format!(
-                "Basic {}",
-                BASE64_STANDARD.encode(format!("{}:{}", escaped(&config.client_id), escaped(secret)))
-            )
+        let send = |is_in_form: bool| {
+            let mut form = form_urlencoded::Serializer::new(String::new());
+            form.append_pair("grant_type", "authorization_code").extend_pairs(grant);
+            let in_header = secret.filter(|_| !is_in_form);
+            if in_header.is_none() {
+                form.append_pair("client_id", &config.client_id);
+                form.extend_pairs(secret.map(|secret| ("client_secret", secret)));
+            }
+            let escaped = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            let credentials =
+                in_header.map(|secret| format!("{}:{}", escaped(&config.client_id), escaped(secret)));
+            let basic = credentials.map(|it| format!("Basic {}", BASE64_STANDARD.encode(it)));
+            self.ask(&config.provider, provider.token.clone(), Some(form.finish()), basic)
         };
-        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-        let tokens =
-            self.ask(&config.provider, provider.token.clone(), Some(form), in_header.map(basic)).await;
+        let mut tokens = send(provider.wants_secret_in_form).await;
+        // A provider lists the ways of all its clients, or none, and may allow this client only the other one.
+        let is_refused = |error: &IdentityError| error.to_string().contains("invalid_client");
+        if secret.is_some() && tokens.as_ref().is_err_and(is_refused) {
+            tokens = send(!provider.wants_secret_in_form).await;
+        }
         tokens.map_err(with_remedy)
     }
 
