@@ -225,9 +225,12 @@ fn a_version_gains_traffic_only_with_enough_of_its_instances() {
         );
     }
     mesh.spine("split api v1=100 v2=0").unwrap();
-    ids("v2").skip(1).for_each(|id| set("fail", &id));
-    let short = start(&mesh, "short", "--to v2 --every 1s --ready-within 1s", "waiting, because");
-    assert_ends(short, 1, "calls would reach 1 of the 4 instances that v2 has had");
+    // Without sidecars, lookups would send all calls to the one instance without a warning.
+    for verb in ["warn", "fail"] {
+        ids("v2").skip(1).for_each(|id| set(verb, &id));
+        let short = start(&mesh, verb, "--to v2 --every 1s --ready-within 1s", "waiting, because");
+        assert_ends(short, 1, "calls would reach 1 of the 4 instances that v2 has had");
+    }
     assert_eq!(shares(&mesh), "v1=100 v2=0");
 
     // It begins once enough are healthy, and the removal of one is no failure. Warnings don't prevent the way back.

@@ -1,7 +1,7 @@
 //! Reads and writes of a rollout. They wait through an election or the loss of a server.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, RandomState},
     sync::{
         Mutex, PoisonError,
@@ -50,6 +50,8 @@ pub(super) struct Cluster {
     service: String,
     /// Filters of the subsets, by version.
     filters: BTreeMap<String, String>,
+    /// Versions whose instances count as healthy with a warning.
+    serving_with_warning: BTreeSet<String>,
     /// True if the service got calls through sidecars at the start.
     is_in_mesh: bool,
     /// False if the credential may not list the proxies.
@@ -112,11 +114,23 @@ impl Cluster {
                 ),
             );
         }
+        let is_in_mesh = sidecars.iter().any(|sidecar| sidecar.status() != v1::Status::Critical);
+        // Proxies call such an instance unless its subset forbids that, and lookups don't. No warning bars the way back.
+        let takes_warnings = |version: &String| {
+            *version != progress.to
+                || is_in_mesh && resolver.subsets.get(version).is_none_or(|it| !it.only_passing)
+        };
         let cluster = Self {
+            serving_with_warning: progress
+                .first
+                .iter()
+                .map(|it| it.version.clone())
+                .filter(takes_warnings)
+                .collect(),
             connection: connection.clone(),
             service: service.clone(),
             filters: filters.collect(),
-            is_in_mesh: sidecars.iter().any(|sidecar| sidecar.status() != v1::Status::Critical),
+            is_in_mesh,
             sees_proxies,
             stuck,
             first_index: splitter.modify_index,
@@ -225,16 +239,15 @@ impl Cluster {
                 .iter()
                 .filter_map(|check| CheckId::parse(&check.definition.as_ref()?.id).ok());
             let name = format!("{} on {node}", service.id);
-            let weight = |weights: v1::Weights| match endpoint.status() {
-                v1::Status::Warning => weights.warning,
-                _ => weights.passing,
-            };
+            let gets_calls = endpoint.status() != v1::Status::Warning
+                || self.serving_with_warning.contains(version)
+                    && service.weights.is_none_or(|it| it.warning > 0);
             let is_critical = endpoint.held || endpoint.status() == v1::Status::Critical;
             if is_critical && !ids.any(|id| id.is_maintenance()) {
                 health.failing.insert(name);
             } else if is_critical || service.weights.is_some_and(|it| it.passing == 0) {
                 health.resting.insert(name);
-            } else if service.weights.map(weight) == Some(0) {
+            } else if !gets_calls {
                 health.failing.insert(name);
             } else {
                 health.serving.insert(name);
