@@ -5,6 +5,8 @@ scrape_configs:
     consul_sd_configs:
       # In the mode `all` without public discovery, add a `token` that may read all services and nodes.
       - server: 127.0.0.1:8500
+        # Without this, Prometheus asks the server for the name, which needs the right to read `agent`.
+        datacenter: dc1
     relabel_configs:
       # `spine connect envoy --metrics-port` sets this metadata.
       - source_labels: [__meta_consul_service, __meta_consul_service_metadata_metrics_port]

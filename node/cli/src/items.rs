@@ -189,7 +189,9 @@ pub(crate) async fn policy_warnings(client: &Client, response: &v1::PutObjectRes
     let mut warnings = Vec::new();
     for rule in &rules {
         let (NamePattern::Exact(name) | NamePattern::Prefix(name)) = &rule.names else { continue };
-        if let Some(start) = name.strip_suffix(b"*").map(String::from_utf8_lossy) {
+        // The right to a service includes one to its intentions, which a policy doesn't write by itself.
+        let is_written = rule.resource != Resource::Intention;
+        if let Some(start) = name.strip_suffix(b"*").filter(|_| is_written).map(String::from_utf8_lossy) {
             let resource = rule.resource.as_str();
             warnings.push(format!(
                 "in a policy, the * of \"{start}*\" is only that character; write {resource}_prefix {start:?}"

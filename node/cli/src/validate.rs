@@ -1,8 +1,12 @@
 //! `spine validate`: reads definition files, or a server's own file, and starts nothing.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
+use spine_model::rules::decode_rules;
 use spine_server::definitions::{DefinedItem, Validation};
 
 use crate::{Format, Printing, Streams, exit::Failure, print};
@@ -26,9 +30,15 @@ impl Validate {
             return Err(Failure::NotFound(format!("{} doesn't exist", path.display())));
         }
         let validation = Validation::of(&self.paths, self.enable_local_script_checks);
-        if validation.defined.is_empty()
-            && self.printing.output == Format::Table
+        let is_unclaimed = self.printing.output == Format::Table
+            && (validation.defined.is_empty() || !validation.errors.is_empty());
+        if is_unclaimed && self.paths.iter().all(|path| has_rules(path)) {
+            return Ok(writeln!(streams.out, "valid as the rules of a policy")?);
+        }
+        // A registration for `spine apply` looks like a wrong definition.
+        if is_unclaimed
             && let Some((items, problems)) = crate::apply::read_offline(&self.paths, streams)
+            && (problems.is_empty() || validation.defined.is_empty())
         {
             for problem in &problems {
                 writeln!(streams.err, "error: {problem}")?;
@@ -52,6 +62,11 @@ impl Validate {
             count => Err(Failure::Other(format!("{count} files are wrong"))),
         }
     }
+}
+
+fn has_rules(path: &Path) -> bool {
+    spine_file::read_text(path, spine_core::limits::RULES_BYTES_MAX as u64)
+        .is_ok_and(|text| decode_rules(&text).is_some_and(|rules| !rules.is_empty()))
 }
 
 fn print_text(streams: &mut Streams<'_>, validation: &Validation) -> io::Result<()> {

@@ -500,6 +500,9 @@ fn datacenter(options: &Options) -> Result<String, ConfigError> {
 fn data_dir(mode: Mode, options: &Options) -> Result<Option<PathBuf>, ConfigError> {
     match (mode, &options.data_dir) {
         (Mode::Serve, None) => Err(invalid("--data-dir", "spine serve needs a directory for its data")),
+        (_, Some(path)) if path.as_os_str().is_empty() => {
+            Err(invalid("--data-dir", "it is empty; name a directory"))
+        }
         (Mode::Dev | Mode::Serve, given) => Ok(given.clone()),
     }
 }

@@ -86,3 +86,16 @@ error: 1 file is wrong
 ";
     assert_eq!(validate(&files, "wrong.toml"), expected);
 }
+
+#[test]
+fn a_registration_and_the_rules_of_a_policy_are_no_definitions() {
+    let check =
+        r#"{"Name": "c", "ServiceID": "db", "Definition": {"TCP": "10.0.0.1:5432", "Interval": "5s"}}"#;
+    let body = format!(
+        r#"{{"Node": "db", "Address": "10.0.0.1", "Service": {{"Service": "db"}}, "Check": {check}}}"#
+    );
+    let said = validate(&[("db.json", &body)], "db.json");
+    assert!(said.starts_with("exit 0") && said.contains("valid for `spine apply`"), "{said}");
+    let rules = [("rules.hcl", r#"key_prefix "" { policy = "read" }"#)];
+    assert_eq!(validate(&rules, "rules.hcl"), "exit 0\nvalid as the rules of a policy\n");
+}

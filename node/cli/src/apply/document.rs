@@ -111,6 +111,9 @@ fn kind(word: &str, line: usize) -> Result<Kind, String> {
     let plain = |word: &str| folded(word).replace('-', "");
     let written = || Kind::in_files().filter(|kind| *kind != Kind::Node);
     written().find(|kind| plain(kind.as_str()) == plain(word)).ok_or_else(|| {
+        if plain(word) == "secret" {
+            return format!("line {line}: files hold no secrets; store it with `spine secret put`");
+        }
         let hint = nearest(word, written().map(Kind::as_str));
         let hint = hint.map_or_default(|kind| format!("; the nearest known kind is `{kind}`"));
         format!("line {line}: unknown kind `{}`{hint}", shown(word))

@@ -44,6 +44,10 @@ fn sentence(error: &Error) -> Option<&'static str> {
             "the server's certificate is signed with an unsupported algorithm, such as SHA-1 or P-521; sign it with \
              SHA-256, by a CA with RSA, P-256, P-384 or Ed25519"
         }
+        Problem::BadSignature => {
+            "a signature of the server doesn't verify; its key may be RSA with fewer than 2,048 bits, or not that of its \
+             certificate, or another CA of the same name has signed it"
+        }
         _ if is_named("CaUsedAsEndEntity") => {
             "the server's certificate is that of a CA (CA:TRUE), and isn't trusted; give this very certificate as the \
              CA (for a check: with SSL_CERT_FILE where it runs, or else set TLSSkipVerify)"

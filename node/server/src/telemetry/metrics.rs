@@ -388,6 +388,8 @@ impl Metrics {
 
     /// Counts a connection to `port` as open until the returned guard is dropped.
     pub fn connection(&self, port: &'static str) -> OpenConnection {
+        // A counter that begins with its first refusal would hide that from `rate`.
+        let _ = self.connections_refused.get([("port", port)]);
         let gauge = self.connections.get([("port", port)]);
         gauge.inc();
         OpenConnection(gauge)
@@ -506,7 +508,7 @@ pub(crate) mod tests {
 
     use spine_consul::MetricValue;
     use spine_core::{
-        Dialect, GovernanceChange, GovernanceUpdate, Index, NodeName, Time,
+        Command, Dialect, GovernanceChange, GovernanceUpdate, Index, NodeName, Time,
         access::{AccessSettings, Mode, Team},
     };
     use spine_registry::{Context, Registry, local::Local};
@@ -542,8 +544,8 @@ pub(crate) mod tests {
         settings.mode = Mode::All;
         (team.id, team.name, team.quota) = ("id".into(), "pay".into(), 1 << 20);
         for change in [GovernanceChange::SetSettings(settings), GovernanceChange::SetTeam(team)] {
-            let update = GovernanceUpdate::always(change);
-            registry.propose(&Context::new(Dialect::Internal), update.into()).await.unwrap();
+            let command = Command::Governance(GovernanceUpdate::always(change).into());
+            registry.propose(&Context::new(Dialect::Internal), command).await.unwrap();
         }
         registry
     }
