@@ -1,8 +1,11 @@
 //! `spine members` and `spine leave`: manage the servers of a cluster.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use spine_client::{Client, Error, proto as v1};
+use tokio::time::{sleep, timeout};
 
 use super::{
     Connection, Format, Printing, Streams,
@@ -11,6 +14,10 @@ use super::{
     print::{self, Row},
     rows::MemberRow,
 };
+
+/// Longest wait for a removed server to leave the list.
+const UNLISTED_WITHIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// List the servers of the cluster, remove one, or transfer leadership.
 #[derive(Args, Debug)]
@@ -50,6 +57,7 @@ impl Members {
             Some(MembersCommand::Remove { name, force }) => {
                 let ca = own_ca(&client).await;
                 client.members.remove(name, *force).await.map_err(Failure::or_not_found)?;
+                wait_until_unlisted(&client, name).await;
                 writeln!(streams.out, "{name} is a member no longer")?;
                 warn_of_keys(ca, name, streams)
             }
@@ -100,6 +108,22 @@ impl Leave {
         writeln!(streams.out, "{name} has left the cluster, and ends")?;
         warn_of_keys(ca, &name, streams)
     }
+}
+
+/// A removed leader leaves the members, and loses its identity, only under the next one. A rotation of the keys before
+/// that would give it the new ones.
+async fn wait_until_unlisted(client: &Client, name: &str) {
+    let is_listed = async || {
+        let members = client.members.list().await;
+        members.is_ok_and(|all| all.iter().any(|it| it.name.eq_ignore_ascii_case(name)))
+    };
+    let unlisted = async {
+        while is_listed().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    // The removal itself has succeeded, whatever this finds.
+    let _ = timeout(UNLISTED_WITHIN, unlisted).await;
 }
 
 /// Prints the members. Without a leader they are those that one server knows.
