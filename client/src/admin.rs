@@ -24,7 +24,12 @@ impl Admin {
     /// Reads the overview from one server, the first that answers: the state of the cluster, what is failing,
     /// and the latest changes. Needs no leader.
     pub async fn overview(&self) -> Result<v1::GetOverviewResponse> {
-        self.0.pool.call(Kind::Read, v1::GetOverviewRequest {}).await
+        self.0.pool.call(Kind::Read, v1::GetOverviewRequest::default()).await
+    }
+
+    /// Like [`overview`](Self::overview), for one service: its instances, sidecars, callers, traffic and changes.
+    pub async fn service_overview(&self, service: &str) -> Result<v1::GetOverviewResponse> {
+        self.0.pool.call(Kind::Read, v1::GetOverviewRequest { service: service.to_owned() }).await
     }
 
     /// Says whom some changes would hit, as far as this client may read that. Nothing is written. A server before 0.7.0

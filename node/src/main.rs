@@ -31,7 +31,7 @@ struct Program {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a development server or cluster: local only, without access control
+    /// Run a local server or cluster to try, without access control
     Dev(dev::DevArgs),
     /// Run a server with the settings that you give it
     Serve(ServerArgs),
@@ -84,7 +84,8 @@ fn main() -> ExitCode {
     }
     let words = aliases::rewrite(&command, line.words);
     let asks_for_topic = words.get(1).is_some_and(|word| word == "help");
-    let command = command.subcommands(asks_for_topic.then(help::connection_topic));
+    let topics = asks_for_topic.then(|| [help::all_topic(&command), help::connection_topic()]);
+    let command = command.subcommands(topics.into_iter().flatten());
     let program = command.try_get_matches_from(&words);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
         Ok(program) => program,

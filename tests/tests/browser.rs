@@ -8,6 +8,7 @@ use std::{
 };
 
 use spine_tests::{
+    cluster::Cluster,
     compat, namespace,
     spine_process::{SpineProcess, binary},
 };
@@ -32,6 +33,24 @@ fn people_log_in_at_an_oidc_provider() {
     let modules = compat::node_modules("browser", &source());
     // `spine login` has a fixed port.
     namespace::sealed("people_log_in_at_an_oidc_provider", || run("login.test.js", &modules));
+}
+
+#[test]
+fn a_page_without_a_server_or_a_quorum_shows_no_green() {
+    let modules = compat::node_modules("browser", &source());
+    let place = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::start(place.path());
+    let leader = cluster.leader();
+    let pid = |at| cluster.process_id(at).expect("the server runs").to_string();
+    let others: Vec<_> = cluster.running().filter(|at| *at != leader).map(pid).collect();
+    compat::must(
+        Command::new("node")
+            .arg(source().join("outage.test.js"))
+            .env("NODE_PATH", modules)
+            .env("SPINE_URL", format!("http://{}", cluster.http(leader)))
+            .env("OWN_PID", pid(leader))
+            .env("OTHER_PIDS", others.join(" ")),
+    );
 }
 
 fn source() -> PathBuf {

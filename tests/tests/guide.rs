@@ -136,12 +136,13 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     assert!(has_server && number_run > 3, "{page} has hardly a command");
 }
 
-/// Help texts of all commands, by the words of the command. `spine --help` has no words.
+/// Help texts of all commands, by the words of the command. `spine help all` has no words.
 fn helps() -> BTreeMap<Vec<String>, String> {
     let (mut helps, mut left) = (BTreeMap::new(), vec![Vec::<String>::new()]);
     while let Some(words) = left.pop() {
         let mut help = Command::new(spine_process::binary());
-        let help = help.args(&words).arg("--help").output().expect("the binary under test starts");
+        let asked: &[&str] = if words.is_empty() { &["help", "all"] } else { &["--help"] };
+        let help = help.args(&words).args(asked).output().expect("the binary under test starts");
         let help = String::from_utf8(help.stdout).expect("help is text");
         // The program lists its commands under several headings, and a command its own under one.
         let lines = help.lines().skip_while(|line| !words.is_empty() && *line != "Commands:");

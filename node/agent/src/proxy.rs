@@ -474,9 +474,9 @@ fn acts_on_node(parts: &Parts) -> bool {
     path.starts_with("/v1/agent/") || path == "/v1/session/create"
 }
 
-/// True for requests whose bodies may be larger than the memory of an agent.
+/// True for requests whose bodies may be larger than the memory of an agent, or have no end.
 fn is_streamed(parts: &Parts) -> bool {
-    parts.uri.path() == "/v1/snapshot"
+    matches!(parts.uri.path(), "/v1/snapshot" | "/ui/events")
 }
 
 impl LastAnswer {

@@ -29,7 +29,7 @@ const UUID_CHARS: usize = 36;
 pub enum Administration {
     /// Give an application a token, or a user for etcd's API
     App(Box<app::App>),
-    /// Manage teams: owners of services, keys and secrets, with their own tokens and quota
+    /// Manage teams, which own services, keys, tokens and a quota
     Team(Box<Objects<team::Team>>),
     /// Manage policies: named sets of access rules
     Policy(Box<Objects<definitions::Policy>>),

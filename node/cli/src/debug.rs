@@ -125,7 +125,10 @@ fn parts(
             &json!({ "made_by": env!("CARGO_PKG_VERSION"), "at_unix_ms": OsClock.wall().0 }),
         )?,
         BundleFile::json("members.json", &members.collect::<Vec<_>>())?,
-        BundleFile::json("doctor.json", &doctor::diagnose(facts))?,
+        BundleFile::json(
+            "doctor.json",
+            &Vec::from_iter(doctor::diagnose(facts).iter().map(doctor::FindingRow::from)),
+        )?,
     ];
     for (server, response) in facts.servers.iter().zip(responses) {
         let directory = folder(&server.member.name);

@@ -27,6 +27,7 @@ use self::finding::Verdict;
 pub(super) use self::{
     cluster_facts::{ClusterFacts, ServerFacts},
     diagnose::{diagnose, future_refusals, memory_warnings},
+    finding::FindingRow,
     gather::{gather, gather_with},
 };
 use super::{Connection, Format, Printing, Streams, exit::Failure, print};
@@ -57,7 +58,9 @@ impl Doctor {
             None => diagnose(&gather(&self.connection, streams).await?),
         };
         match self.printing.output {
-            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &findings)?,
+            format @ (Format::Json | Format::Yaml) => {
+                print::data(streams, format, &Vec::from_iter(findings.iter().map(FindingRow::from)))?;
+            }
             Format::Table => {
                 let lines = if self.all || self.data_dir.is_some() {
                     report::full(&findings, streams.width)
@@ -70,8 +73,8 @@ impl Doctor {
                 }
             }
         }
-        let failed = findings.iter().filter(|finding| finding.result == Verdict::Fail);
-        match failed.map(|finding| finding.check).collect::<BTreeSet<_>>().len() {
+        let failed = findings.iter().filter(|finding| Verdict::of(finding) == Verdict::Fail);
+        match failed.map(|finding| finding.subject).collect::<BTreeSet<_>>().len() {
             0 => Ok(()),
             1 => Err(Failure::Other("1 check failed: see above".to_owned())),
             failed => Err(Failure::Other(format!("{failed} checks failed: see above"))),

@@ -16,18 +16,26 @@ const WIDTH: usize = 80;
 const NAME_WIDTH: usize = 16;
 const EXAMPLES: &str = include_str!("help/examples.txt");
 /// Examples of the program itself.
-const FIRST_STEPS: [&str; 4] = [
+const FIRST_STEPS: [&str; 3] = [
     "spine dev                        # start a server to try things",
-    "spine service register photo --address 127.0.0.1 --port 8080",
-    "spine overview                   # see what is failing",
-    "spine service register --help    # options and examples of a command",
+    "spine run --help                 # options and examples of a command",
+    "spine help all                   # list all commands",
+];
+
+/// Commands of everyday work, by task. With them the program's own help fits on one screen.
+const EVERYDAY: &[(&str, &[&str])] = &[
+    ("Start", &["dev", "init", "join", "agent"]),
+    ("Run and find services", &["run", "service", "maint", "connect", "rollout", "intention"]),
+    ("Share settings", &["kv", "secret", "lock", "apply"]),
+    ("Find out what is wrong", &["overview", "ui", "doctor", "audit"]),
+    ("Give access", &["team", "invite", "app"]),
 ];
 
 /// Commands that take all settings of `spine serve`, and the settings that their help still shows.
 const SERVER_COMMANDS: [&str; 4] = ["dev", "init", "join", "restore"];
 const SHOWN_SETTINGS: [&str; 3] = ["name", "data_dir", "governance"];
 
-/// Commands by task. The help lists those that are missing here under "Other".
+/// All commands, by task.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Run a server or an agent", &["dev", "init", "join", "serve", "move", "agent"]),
     ("Find out what is wrong", &["overview", "ui", "doctor", "audit", "health", "debug"]),
@@ -60,11 +68,12 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
 pub fn arrange(program: Command) -> Command {
     let header = *program.get_styles().get_header();
     let template = format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{}{header}Options:{header:#}\n{{options}}{{after-help}}",
-        grouped_commands(&program)
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{}{header}Examples:{header:#}\n  {}\n",
+        grouped_commands(&program, EVERYDAY),
+        FIRST_STEPS.join("\n  ")
     );
     let name = program.get_name().to_owned();
-    with_examples(program, &FIRST_STEPS)
+    program
         .help_template(template)
         .max_term_width(WIDTH)
         .mut_subcommands(|command| arrange_command(command, &name))
@@ -78,6 +87,13 @@ pub fn without_shared_options(program: Command) -> Command {
     let note = format!("{}. `spine help connection` explains them.", flags.join(", "));
     let program = program.mut_subcommands(|command| without_connection(command, &note, false));
     SERVER_COMMANDS.iter().fold(program, |program, name| program.mut_subcommand(name, without_settings))
+}
+
+/// Page of `spine help all`, in the form of a command.
+pub fn all_topic(program: &Command) -> Command {
+    let template =
+        format!("{}`spine COMMAND --help` explains one of them.\n", grouped_commands(program, GROUPS));
+    Command::new("all").hide(true).help_template(template)
 }
 
 /// Page of `spine help connection`, in the form of a command.
@@ -170,21 +186,14 @@ fn without_noise(mut argument: Arg) -> Arg {
     argument.hide_env_values(true)
 }
 
-/// Lists the commands under the headings of [`GROUPS`], which clap can't do.
-fn grouped_commands(program: &Command) -> String {
+/// Lists some commands under headings, which clap can't do.
+fn grouped_commands(program: &Command, groups: &[(&str, &[&str])]) -> String {
     let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
-    let is_other = |command: &&Command| {
-        !command.is_hide_set() && GROUPS.iter().all(|(_, names)| !names.contains(&command.get_name()))
-    };
-    let others: Vec<_> = program.get_subcommands().filter(is_other).collect();
-    let groups = GROUPS.iter().map(|(heading, names)| {
-        (*heading, names.iter().filter_map(|name| program.find_subcommand(name)).collect::<Vec<_>>())
-    });
     // Writing to a string can't fail.
     let mut text = String::new();
-    for (heading, commands) in groups.chain([("Other", others)]).filter(|(_, found)| !found.is_empty()) {
+    for (heading, names) in groups {
         let _ = writeln!(text, "{header}{heading}:{header:#}");
-        for command in commands {
+        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
             let about = command.get_about().map_or_default(ToString::to_string);
             let about = print::wrap(&about, WIDTH - NAME_WIDTH).join(&format!("\n{:NAME_WIDTH$}", ""));
             let name = command.get_name();

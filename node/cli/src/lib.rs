@@ -46,6 +46,7 @@ mod login;
 mod manual;
 mod members;
 mod mirror;
+mod nodes;
 mod outages;
 mod overview;
 mod print;
@@ -120,11 +121,11 @@ pub enum ClientCommand {
     Run(Box<run::Run>),
     /// Register, find and remove services
     Service(service::Service),
-    /// List the nodes of the catalog
-    Nodes(service::Nodes),
+    /// List the nodes of the catalog, or retire a host
+    Nodes(nodes::Nodes),
     /// Split a service's traffic between versions, for a canary release
     Split(split::Split),
-    /// Move a service's traffic to a new version in steps, and back if it fails
+    /// Move traffic to a new version in steps, and back if it fails
     Rollout(Box<rollout::Rollout>),
     /// Read and write config entries: routes, circuit breakers and more
     Config(config::Config),

@@ -14,6 +14,8 @@ use super::{
 /// Show what is failing, since when, and what changed last.
 #[derive(Args, Debug)]
 pub struct Overview {
+    /// Show why this service fails: its instances, sidecars, callers, traffic, values and last changes
+    service: Option<String>,
     #[command(flatten)]
     connection: Connection,
     #[command(flatten)]
@@ -22,7 +24,22 @@ pub struct Overview {
 
 impl Overview {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let report = OverviewReport::from(self.connection.client(streams).await?.admin.overview().await?);
+        let client = self.connection.client(streams).await?;
+        let answer = client.admin.service_overview(self.service.as_deref().unwrap_or_default()).await?;
+        match &self.service {
+            Some(_) if answer.service.is_empty() => {
+                return Err(Failure::Other(
+                    "this server shows no single service; upgrade it, or leave the name out".into(),
+                ));
+            }
+            Some(name)
+                if answer.findings.is_empty() && answer.history.iter().all(|it| it.changes.is_empty()) =>
+            {
+                return Err(crate::service::unregistered(name));
+            }
+            Some(_) | None => {}
+        }
+        let report = OverviewReport::from(answer);
         print::result(streams, self.printing.output, &report, |streams| report.print(streams))
     }
 }
@@ -35,6 +52,10 @@ struct OverviewReport {
     instances: Option<InstanceCounts>,
     failures: Vec<FailureRow>,
     more_failures: u64,
+    /// Service that it is about. Empty for all.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    service: String,
+    of_team: bool,
     #[serde(flatten)]
     history: HistoryReport,
 }
@@ -108,6 +129,8 @@ impl From<v1::GetOverviewResponse> for OverviewReport {
             instances: answer.instances.map(counts),
             failures: answer.failures.into_iter().map(failure).collect(),
             more_failures: answer.more_failures,
+            service: answer.service,
+            of_team: answer.of_team,
             history: HistoryReport::new(answer.history.unwrap_or_default(), now, answer.stale),
         }
     }
@@ -116,8 +139,14 @@ impl From<v1::GetOverviewResponse> for OverviewReport {
 impl OverviewReport {
     fn print(&self, streams: &mut Streams<'_>) -> std::io::Result<()> {
         let stale = self.history.stale;
-        let findings: Vec<_> =
-            self.findings.iter().cloned().chain([instances(self.instances, stale)]).collect();
+        let is_whole = self.service.is_empty() && !self.of_team;
+        let mut findings = self.findings.clone();
+        findings.extend(is_whole.then(|| instances(self.instances, stale)));
+        if stale && !self.service.is_empty() {
+            for row in &mut findings {
+                (row.status, row.text) = ("unknown", format!("last known: {}", row.text));
+            }
+        }
         print::rows(streams, Format::Table, &findings)?;
         for row in findings.iter().filter(|row| !row.remedy.is_empty()) {
             print::line(streams, &[format!("{}: {}", row.subject, row.remedy)])?;
@@ -125,21 +154,29 @@ impl OverviewReport {
         writeln!(streams.out)?;
         let (planned, failures): (Vec<_>, Vec<_>) =
             self.failures.iter().cloned().partition(|row| row.state == "maintenance");
-        if failures.is_empty() {
-            let nothing =
-                if self.instances.is_some() { "no service or node" } else { "nothing that you may read" };
+        if failures.is_empty() && !self.service.is_empty() {
+            writeln!(
+                streams.out,
+                "no problem is known; if calls fail, look at the metrics of its sidecars, or at its log"
+            )?;
+        } else if failures.is_empty() {
+            let nothing = match self.instances {
+                _ if self.of_team => "no check of your team's services or of their upstreams",
+                Some(_) => "no service or node",
+                None => "nothing that you may read",
+            };
             let failing =
                 if stale { "was failing when this server last heard a leader" } else { "is failing" };
             writeln!(streams.out, "{nothing} {failing}")?;
-            if self.instances.is_none() {
+            if self.instances.is_none() && is_whole {
                 writeln!(streams.out, "to see an instance, you must also be allowed to read its node")?;
             }
         } else {
             print::rows(streams, Format::Table, &failures)?;
             // A table would cut the command.
             for row in failures.iter().filter(|row| !row.remedy.is_empty()) {
-                let service = row.service.as_deref().unwrap_or_default();
-                print::line(streams, &[format!("to mend {service}: {}", row.remedy)])?;
+                let name = row.service.as_deref().unwrap_or(&row.node);
+                print::line(streams, &[format!("to mend {name}: {}", row.remedy)])?;
             }
         }
         if !planned.is_empty() {
@@ -154,7 +191,7 @@ impl OverviewReport {
             writeln!(streams.out, "and {} more; spine service list shows all services", self.more_failures)?;
         }
         writeln!(streams.out)?;
-        self.history.print(streams, &self.server, true)
+        self.history.print(streams, &self.server, self.service.is_empty())
     }
 }
 

@@ -21,7 +21,7 @@ use super::{
     exit::Failure,
     history::History,
     outages, print,
-    rows::{EndpointRow, NodeRow, ServiceRow, TargetRow, ValuesRow},
+    rows::{EndpointRow, ServiceRow, TargetRow, ValuesRow},
 };
 
 /// Register, find and remove services.
@@ -80,23 +80,6 @@ enum ServiceCommand {
         #[arg(long, value_name = "LINK", default_value = "", alias = "dc")]
         datacenter: String,
     },
-}
-
-/// List the nodes of the catalog.
-#[derive(Args, Debug)]
-pub struct Nodes {
-    #[command(flatten)]
-    connection: Connection,
-    #[command(flatten)]
-    printing: Printing,
-}
-
-impl Nodes {
-    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let nodes = self.connection.client(streams).await?.catalog.nodes().await?;
-        let rows: Vec<_> = nodes.into_iter().map(NodeRow::from).collect();
-        Ok(print::rows(streams, self.printing.output, &rows)?)
-    }
 }
 
 #[derive(Args, Debug)]
@@ -235,7 +218,7 @@ impl Service {
             ServiceCommand::List { service: None, datacenter } => {
                 let services = client.catalog.datacenter(&datacenter).services().await?;
                 if datacenter.is_empty() {
-                    outages::warn(&client, streams, |_| true).await;
+                    outages::note(&client, streams, "").await;
                 }
                 let rows: Vec<_> = services.into_iter().map(ServiceRow::from).collect();
                 Ok(print::rows(streams, format, &rows)?)
@@ -243,7 +226,7 @@ impl Service {
             ServiceCommand::List { service: Some(service), datacenter } => {
                 let endpoints = client.catalog.datacenter(&datacenter).instances(&service).await?;
                 if datacenter.is_empty() {
-                    outages::warn(&client, streams, |name| name.eq_ignore_ascii_case(&service)).await;
+                    outages::note(&client, streams, &service).await;
                 } else {
                     let service = service.clone();
                     let first =

@@ -83,7 +83,7 @@ pub use self::{
         ResolvePreparedQuery, UncompiledTemplate,
     },
     protected::{FindProtected, ProtectedRows},
-    proxies::{CalledServices, ReadableCallers, ReadableDestinations, ServicesWithProxies},
+    proxies::{CalledServices, DeniedCallers, ReadableCallers, ReadableDestinations, ServicesWithProxies},
     queue::{
         FirstInQueue, HolderOfQueue, KeyQueue, NoDataKeyAhead, PlaceInQueue, QueueFront, QueuePlace,
         QueuePosition, RoomInQueue,

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_core::{
-    CalledServices, Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, GovernanceTables, ListIdentities,
-    MayCall, OneConfigEntry, RegisteredCallers, ServiceHealth, ServiceName, ServiceSummaries, Status,
+    Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, GovernanceTables, ListIdentities, OneConfigEntry,
+    ServiceHealth, ServiceName, ServiceSummaries, Status,
     access::{Access, CredentialId, Governance, Need, Resource, Token},
     link::ServicePattern,
 };
@@ -18,7 +18,10 @@ use spine_model::config_entry::gateway::Gateway;
 use crate::{
     Error, View,
     limits::{EFFECTS_EXAMINED_MAX, EFFECTS_NAMED_MAX, OUTAGE_INSTANCES_MAX},
-    reach::outages,
+    reach::{
+        calls::{Call, ConfiguredCalls},
+        outages,
+    },
 };
 
 /// Says whom the commands would hit, as far as the sender of `reader` may know that.
@@ -33,7 +36,7 @@ pub fn of(reader: &View, datacenter: &str, commands: Vec<Command>) -> Result<Vec
     let comparison = Comparison { reader, datacenter, before, after };
     let mut effects = shortened(comparison.lost_services()?, "services are lost");
     if changes_config {
-        effects.extend(comparison.denied_calls()?);
+        effects.extend(comparison.denied_calls());
         effects.extend(shortened(comparison.closed_ports()?, "ports close"));
     }
     let changes_rights = comparison.before.governance_revision() != comparison.after.governance_revision();
@@ -58,7 +61,10 @@ impl Comparison<'_> {
     fn lost_services(&self) -> Result<Vec<String>, Error> {
         let read = |view: &View| -> Result<_, Error> {
             let list = view.ask(&ServiceSummaries)?.value;
-            let outages = outages::all(view, self.datacenter, &list, OUTAGE_INSTANCES_MAX).found;
+            let calls = ConfiguredCalls::read(view);
+            let mut outages =
+                outages::all(view, self.datacenter, &list, &calls, None, OUTAGE_INSTANCES_MAX).found;
+            outages.retain(|_, outage| !outage.is_partial);
             let serving =
                 list.services.iter().filter(|it| it.count(Status::Passing) + it.count(Status::Warning) > 0);
             Ok((serving.map(|it| it.name.folded()).collect::<BTreeSet<_>>(), outages))
@@ -89,33 +95,25 @@ impl Comparison<'_> {
         self.reader.would_allow(&Need::named(Access::Read, Resource::Service, name.as_str()))
     }
 
-    /// Calls of registered proxies that the intentions allow now, and wouldn't afterwards.
-    fn denied_calls(&self) -> Result<Vec<String>, Error> {
-        let (mut denied, mut left) = (Vec::new(), EFFECTS_EXAMINED_MAX);
-        for service in self.before.ask(&CalledServices)?.value.into_keys().filter(|name| self.may_read(name))
-        {
-            let intentions = spine_core::IntentionsFor(service.as_str().into());
-            if self.before.ask(&intentions)?.value == self.after.ask(&intentions)?.value {
-                continue;
-            }
-            let callers =
-                self.before.ask(&RegisteredCallers { service: service.clone(), limit: left })?.value.callers;
-            left = left.saturating_sub(callers.len());
-            for caller in callers.iter().filter(|name| self.may_read(name)) {
-                let call = MayCall { source: caller.as_str().into(), destination: service.as_str().into() };
-                if self.before.ask(&call)?.value && !self.after.ask(&call)?.value {
-                    denied.push(format!(
-                        "the proxies of {caller} have the upstream {service}, and their calls will be denied"
-                    ));
-                }
-            }
+    /// Calls of gateways and registered proxies that get through now, and wouldn't afterwards.
+    fn denied_calls(&self) -> Vec<String> {
+        let (before, mut after) = (ConfiguredCalls::read(&self.before), ConfiguredCalls::read(&self.after));
+        // Nobody loses a call that is new.
+        for (service, callers) in &mut after.callers {
+            callers.retain(|caller| before.callers.get(service).is_some_and(|known| known.contains(caller)));
         }
-        let mut effects = shortened(denied, "calls will be denied");
-        effects.extend(
-            (left == 0)
-                .then(|| format!("only the first {EFFECTS_EXAMINED_MAX} calls in the mesh were examined")),
-        );
-        Ok(effects)
+        let denied =
+            &after.denied(&self.after, self.datacenter) - &before.denied(&self.before, self.datacenter);
+        let readable =
+            denied.iter().filter(|call| self.may_read(&call.service) && self.may_read(&call.caller));
+        let effect = |Call { service, caller }: &Call| {
+            if after.gateways.contains(caller) {
+                format!("the gateway {caller} has a route to {service}, and its calls will be denied")
+            } else {
+                format!("the proxies of {caller} have the upstream {service}, and their calls will be denied")
+            }
+        };
+        shortened(readable.map(effect).collect(), "calls will be denied")
     }
 
     /// Ports that the entries of gateways have now, and wouldn't afterwards.

@@ -11,8 +11,9 @@ mod sentence;
 use std::{cmp::Reverse, sync::Arc};
 
 use spine_core::{
-    AuthorOf, Check, Event, FailingSince, Index, KeyEdit, NewestAuditRecords, RecentChanges, RecentKeys,
-    RevisionSummary, ServiceAuditRecords, ServiceName, Status, TimeOf, WallTime, audit::AuditRecord, limits,
+    AuthorOf, Check, Event, FailingSince, Index, Instance, KeyEdit, NewestAuditRecords, RecentChanges,
+    RecentKeys, RevisionSummary, ServiceAuditRecords, ServiceName, Status, TimeOf, WallTime,
+    audit::AuditRecord, limits, timeline::TimelineRow,
 };
 
 use self::sentence::Clause;
@@ -93,6 +94,21 @@ pub fn of_service(view: &View, service: &ServiceName, limit: usize) -> Result<Hi
     read(view, Some(service), limit)
 }
 
+/// Changes of one instance, and of its node's checks.
+///
+/// # Errors
+/// The sender may not read its service.
+pub fn of_instance(view: &View, instance: &Instance) -> Result<History, Error> {
+    let (service, limit) = (Some(instance.service.name.clone()), limits::TIMELINE_PAGE_ROWS_MAX);
+    let answer = view.ask(&RecentChanges { service, instance: Some(instance.key()), limit })?;
+    let changes = answer.value.rows.iter().map(|row| of_row(view, row)).collect();
+    Ok(History {
+        changes,
+        complete_since: answer.value.start.map(|start| start.wall),
+        is_restricted: answer.is_restricted,
+    })
+}
+
 /// Changes of all services and keys that the sender may read.
 ///
 /// # Errors
@@ -103,11 +119,9 @@ pub fn latest(view: &View, limit: usize) -> Result<History, Error> {
 
 fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<History, Error> {
     let limit = limit.min(limits::TIMELINE_PAGE_ROWS_MAX);
-    let answer = view.ask(&RecentChanges { service: service.cloned(), limit })?;
+    let answer = view.ask(&RecentChanges { service: service.cloned(), instance: None, limit })?;
     let (page, is_restricted) = (answer.value, answer.is_restricted);
-    let described =
-        page.rows.iter().map(|row| describe(view, row.index, Some(row.wall), rows::clause(&row.change)));
-    let mut changes: Vec<_> = described.collect();
+    let mut changes: Vec<_> = page.rows.iter().map(|row| of_row(view, row)).collect();
     // The audit trail outlives a restart. It lacks what the cluster's own checks have found.
     if changes.len() < limit && sees_authors(view) {
         let oldest = page.rows.last().map(|row| row.index);
@@ -124,6 +138,10 @@ fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<Hist
     let complete_since = page.start.map(|start| start.wall).max(changes.get(limit).and_then(|cut| cut.time));
     changes.truncate(limit);
     Ok(History { changes, complete_since, is_restricted })
+}
+
+fn of_row(view: &View, row: &TimelineRow) -> Described {
+    describe(view, row.index, Some(row.wall), rows::clause(&row.change))
 }
 
 fn of_key(view: &View, edit: &KeyEdit) -> Described {

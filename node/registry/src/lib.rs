@@ -21,7 +21,8 @@
 //! | `cut_off.rs` | native calls fail early at a server that isn't ready. Invariant: a write fails as not applied only after it was withdrawn |
 //! | `restore.rs`, `spool.rs`, `snapshot_file.rs` | restoring a snapshot into a running cluster, from a temporary file; the format of snapshot files, and Consul's archive around one |
 //! | `history.rs`, `overview.rs`, `shares.rs` | changes as sentences, findings on the cluster, and shares of traffic, for the web page and the native API |
-//! | `reach.rs`, `reach/` | the instances that a proxy's calls reach, for xDS and for the overview; services whose callers reach none. The rule for a split is `proto/src/split.rs`, and `tests/vectors` holds the clients to it |
+//! | `status.rs`, `status/` | the status of each service, node and instance, with its cause and remedy. Invariant: pages, commands and metrics show it, and compute none |
+//! | `reach.rs`, `reach/` | the instances that a proxy's calls reach, for xDS and for the overview; the configured calls, and services whose callers reach no instance. The rule for a split is `proto/src/split.rs`, and `tests/vectors` holds the clients to it |
 //! | `memory.rs`, `memory/` | the server's limit of memory, and the budget from which clients take their parts (decision 0023) |
 //! | `fair.rs`, `fair/` | names of clients, the queue in which they take turns, turns at threads, and the busiest clients. Invariant: a client that is alone gets all turns |
 //! | `feed.rs`, `feed/`, `pace.rs` | the feed: one task keeps the followed lists and their recent changes, and each stream has positions in them (decision 0024); the interval of beats. Invariants: lists and rights are of one state; a beat names a leader only while everything sent covers a recent read index |
@@ -100,6 +101,8 @@ pub mod snapshot_file;
 #[cfg(feature = "dialects")]
 pub mod snapshot_upload;
 pub mod spool;
+#[cfg(feature = "dialects")]
+pub mod status;
 #[cfg(feature = "dialects")]
 pub mod transaction;
 pub mod upgrade;

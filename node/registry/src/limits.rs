@@ -127,7 +127,7 @@ pub const PREVIEWED_CHANGES_MAX: usize = 256;
 pub const PREVIEW_WORK_MAX: u64 = 20 * spine_core::limits::COMMAND_WORK_MAX;
 /// Effects of one kind that a preview names. The others are counted.
 pub const EFFECTS_NAMED_MAX: usize = 10;
-/// Calls in the mesh, and changed tokens, that a preview examines. It says so if there are more.
+/// Changed tokens that a preview examines. It says so if there are more.
 pub const EFFECTS_EXAMINED_MAX: usize = 1_000;
 
 /// Readers that a server notes because the next mode of its cluster will refuse them.

@@ -6,13 +6,14 @@ mod clients;
 mod links;
 mod room;
 mod servers;
+mod service;
 mod unfinished;
 mod upkeep;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use spine_core::{
-    CaRoots, CountSeries, CountsUntil, Failure, Failures, InstanceCounts, MassFailure, ServiceList, Status,
+    CaRoots, CountSeries, CountsUntil, InstanceCounts, MassFailure, ServiceName,
     access::{Access, Need, Resource},
     link::AllLinks,
 };
@@ -20,15 +21,16 @@ use tokio::time::timeout;
 
 pub use self::{
     clients::{busiest_clients, clients},
+    room::teams,
+    service::{ServiceOverview, of_service},
     unfinished::unfinished,
     upkeep::{Backups, Certificate, MESH_ROOT_WARN, Upkeep},
 };
 use crate::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, View,
     history::{self, History},
-    limits::OUTAGE_INSTANCES_MAX,
-    reach::outages::{self, Outages},
     registry::ServersReport,
+    status::{Condition, Finding, Problem, ProblemKind, Statuses, Tally},
 };
 
 /// Longest wait for the leader's report. The overview is needed most when the leader doesn't answer.
@@ -48,45 +50,25 @@ pub struct Overview {
     pub instances: Option<InstanceCounts>,
     /// The same over the last hours.
     pub chart: Option<CountSeries>,
-    /// Summaries of the services.
-    pub summaries: ServiceList,
-    /// Services that are down because of their config entries, their sidecars or maintenance.
-    pub outages: Outages,
-    /// Failing services and nodes, the most severe first.
-    pub failures: Vec<Failure>,
-    /// Number of further ones.
-    pub more_failures: usize,
+    /// Statuses of all services and nodes.
+    pub statuses: Statuses,
+    /// Problems that it lists, the worst first.
+    pub problems: Vec<Problem>,
+    /// Conditions of the services that it is about.
+    pub services: Tally,
+    /// True if it is only about the services of the sender's teams, their calls, and the services that they call.
+    pub is_of_team: bool,
     /// True if the sender may not read all services and nodes, so that failures may be hidden.
     pub is_restricted: bool,
     /// Latest changes.
     pub history: History,
 }
 
-/// Statement on one subject.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// Subject, such as `backups`.
-    pub subject: &'static str,
-    /// Assessment. `None` if it is unknown.
-    pub status: Option<Status>,
-    /// Text in lower case, without a full stop.
-    pub text: String,
-    /// Advice, in the same form. Empty if the text needs none.
-    pub remedy: String,
-}
-
-impl Finding {
-    fn new(subject: &'static str, status: impl Into<Option<Status>>, text: impl Into<String>) -> Self {
-        Self { subject, status: status.into(), text: text.into(), remedy: String::new() }
-    }
-
-    fn with_remedy(self, remedy: impl Into<String>) -> Self {
-        Self { remedy: remedy.into(), ..self }
-    }
-
-    /// Text with its advice.
-    pub fn sentence(&self) -> String {
-        if self.remedy.is_empty() { self.text.clone() } else { format!("{}; {}", self.text, self.remedy) }
+impl Overview {
+    /// Condition of all its services together. A failing node that takes no service down is a warning.
+    pub fn condition(&self) -> Condition {
+        let of_problems = self.problems.first().map(|worst| worst.condition.min(Condition::Warning));
+        self.services.present().next().max(of_problems).unwrap_or(Condition::Passing)
     }
 }
 
@@ -115,7 +97,9 @@ pub fn of(
     changes: usize,
 ) -> Result<Overview, Error> {
     let status = &registry.status();
-    let failures = view.ask(&Failures)?.value;
+    let statuses = Statuses::of(view, &status.datacenter, None)?;
+    let team = is_team_view(view).then(|| concerns_of_team(view, &statuses));
+    let is_concerned = |name: &ServiceName| team.as_ref().is_none_or(|names| names.contains(&name.folded()));
     let sees_all = CountsUntil::needs().iter().all(|need| view.would_allow(need));
     let counts = sees_all.then(|| view.ask(&CountsUntil(view.wall()))).transpose()?;
     let (instances, chart) = counts.map(|answer| answer.value).unzip();
@@ -131,27 +115,39 @@ pub fn of(
         findings
             .extend(view.ask(&AllLinks)?.value.iter().map(|link| links::finding(link, status, view.wall())));
         findings
+    } else if team.is_some() {
+        Vec::new()
     } else {
         upkeep::SUBJECTS.map(|subject| Finding::new(subject, None, NEEDS_RIGHT)).into()
     };
     upkeep.splice(..0, room::full_state(view, registry));
-    upkeep.extend(room::teams(view, registry));
+    upkeep.extend(teams(view, registry));
     upkeep.extend(unfinished(view));
-    let outages = outages::all(view, &status.datacenter, &failures.summaries, OUTAGE_INSTANCES_MAX);
-    if outages.unexamined > 0 {
-        let text = format!("unknown whether callers reach {} services", outages.unexamined);
+    if statuses.unexamined > 0 {
+        let text = format!("unknown whether callers reach {} services", statuses.unexamined);
         upkeep.push(Finding::new("callers", None, text));
     }
+    let is_listed = |problem: &&Problem| match (&problem.kind, problem.subject.service()) {
+        (_, None) => team.is_none(),
+        // A dead host would fill the list with all its services.
+        (ProblemKind::NodeCheck(_), _) if team.is_none() => problem.condition == Condition::Critical,
+        (ProblemKind::DeniedCall(called), Some(caller)) if team.is_some() => {
+            is_own(view, called) || is_own(view, caller)
+        }
+        (_, Some(name)) => {
+            is_concerned(name) && (statuses.is_worst(problem) || problem.condition == Condition::Maintenance)
+        }
+    };
     Ok(Overview {
-        outages,
+        problems: statuses.problems().iter().filter(is_listed).cloned().collect(),
+        services: statuses.tally(is_concerned),
+        is_of_team: team.is_some(),
+        statuses,
         cluster,
         restart,
         upkeep,
         instances,
         chart,
-        summaries: failures.summaries,
-        failures: failures.failures,
-        more_failures: failures.more,
         is_restricted: !sees_all,
         history: history::latest(view, changes)?,
     })
@@ -160,8 +156,9 @@ pub fn of(
 /// Findings on the cluster, and on the restart of a server.
 pub fn cluster(view: &View, status: &NodeStatus, servers: Option<&ServersReport>) -> [Finding; 2] {
     match servers {
-        Some(report) if !report.servers.is_empty() => servers::judge(&report.servers),
+        // A leader's report may be from just before it lost its majority.
         _ if status.leader.is_none() => servers::without_leader(),
+        Some(report) if !report.servers.is_empty() => servers::judge(&report.servers),
         _ if is_operator(view) => servers::silent_leader(),
         _ => servers::unknown(NEEDS_RIGHT),
     }
@@ -169,4 +166,22 @@ pub fn cluster(view: &View, status: &NodeStatus, servers: Option<&ServersReport>
 
 fn is_operator(view: &View) -> bool {
     view.would_allow(&Need::unnamed(Access::Read, Resource::Operator))
+}
+
+/// True for a member of a team who has no right to the cluster itself.
+fn is_team_view(view: &View) -> bool {
+    view.is_member() && !is_operator(view)
+}
+
+/// Services of the sender's teams, and those that they call, in lower case.
+fn concerns_of_team(view: &View, statuses: &Statuses) -> BTreeSet<ServiceName> {
+    let with_problem = statuses.problems().iter().filter_map(|problem| problem.subject.service());
+    let all = statuses.list.services.iter().map(|summary| &summary.name).chain(with_problem);
+    let own: BTreeSet<_> = all.filter(|name| is_own(view, name)).map(ServiceName::folded).collect();
+    let called = statuses.calls.callers.iter().filter(|(_, callers)| !callers.is_disjoint(&own));
+    called.map(|(name, _)| name).chain(&own).cloned().collect()
+}
+
+fn is_own(view: &View, service: &ServiceName) -> bool {
+    view.has_right(&Need::named(Access::Write, Resource::Service, service.as_str()))
 }

@@ -7,6 +7,7 @@
 //!
 //! The rule for a split is [`spine_proto::split::receivers`], which lookups and the Rust client follow too.
 
+pub mod calls;
 pub mod outages;
 mod unrouted;
 

@@ -182,7 +182,7 @@ impl View {
     /// True if the sender may read data that needs a right in the mode `writes`, too. No refusal is counted
     /// or logged.
     pub fn allows_protected(&self, need: &Need) -> bool {
-        !self.access_settings().is_enforced() || self.explain(need).allowed
+        self.cx.dialect.is_cluster() || !self.access_settings().is_enforced() || self.explain(need).allowed
     }
 
     /// True if a query with this need wouldn't be refused in the present mode. No refusal is logged. A dry run
@@ -193,7 +193,9 @@ impl View {
 
     /// The same without public discovery.
     pub fn has_right(&self, need: &Need) -> bool {
-        !self.access_settings().mode.requires(need) || self.explain(need).allowed
+        self.cx.dialect.is_cluster()
+            || !self.access_settings().mode.requires(need)
+            || self.explain(need).allowed
     }
 
     /// True if the sender is a member of a team.
@@ -261,6 +263,11 @@ impl View {
     /// The revision isn't readable.
     pub fn index_of_revision(&self, revision: Revision) -> Result<Index, Error> {
         Ok(self.state.index_of_revision(revision)?)
+    }
+
+    /// See [`State::index_of_deletion`].
+    pub fn index_of_deletion(&self, revision: Revision) -> Option<Index> {
+        self.state.index_of_deletion(revision)
     }
 
     /// Governance revision. The sender's rights stay the same as long as it does, until the credential

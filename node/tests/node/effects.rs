@@ -12,7 +12,7 @@ use crate::support::user::User;
 /// Commands that can end something in use. Each says so first, asks a person, and takes `--yes`.
 const SHOW_THEIR_EFFECT: &str = "apply, auth-method delete, auth-method write, authority revoke, binding-rule \
     delete, binding-rule write, ca retire, config delete, config write, governance mode, grant revoke, identity \
-    revoke, intention delete, intention write, kv restore, link export, link remove, maint write, policy delete, \
+    revoke, intention delete, intention write, kv restore, link export, link remove, maint write, nodes remove, policy delete, \
     policy write, role delete, role write, rotate, service deregister, split, sync remove, team delete, team write, token delete, token \
     write, upgrade finalize";
 /// Commands that take `--yes`, but end only what they name. `kv delete` asks only before it deletes every key.
@@ -31,7 +31,7 @@ const TAKE_NOTHING_AWAY: &str = "app, audit, audit verify, auth-method list, aut
     invite cluster, invite host, invite list, invite operator, invite server, kv export, kv get, kv history, kv \
     list, lease get, lease grant, lease list, lease renew, link add, link list, lock, login, maint delete, maint \
     list, maint show, manual, members, members transfer, mirror compare, mirror consul, mirror etcd, mirror import, \
-    mirror status, nodes, overview, policy list, policy show, query list, query show, role list, role show, run, seal \
+    mirror status, nodes, nodes list, overview, policy list, policy show, query list, query show, role list, role show, run, seal \
     status, secret get, secret list, secret put, secret rotate, service history, service list, service resolve, \
     snapshot export, snapshot inspect, snapshot restore, snapshot save, sync kubernetes, sync status, team list, team show, tls init, tls \
     status, token list, token show, ui, upgrade status, validate, version, watch, whoami";

@@ -64,6 +64,8 @@ fn every_help_fits_80_columns_and_has_examples_that_parse() {
             let words = words(example);
             if !words.starts_with(&[&["spine"], &path[..]].concat()) {
                 problems.push(format!("{path:?}: wrapped, or of another command: {example}"));
+            } else if words[1] == "help" {
+                help(&user, &words[1..]);
             } else if SERVERS.contains(&words[1]) || words.contains(&"--help") {
                 // With --help at its end, the line is checked and no server starts.
                 help(&user, &[&words[1..], &["--help"]].concat());
@@ -94,11 +96,10 @@ fn sections(help: &str) -> BTreeMap<&str, Vec<&str>> {
 
 #[test]
 fn every_command_is_listed_once_under_a_task() {
-    let help = help(&User::new(), &["--help"]);
-    let mut groups = sections(&help);
-    assert!(!groups.contains_key("Other"), "a command is missing in GROUPS:\n{help}");
-    groups.retain(|heading, _| !["Options", "Examples"].contains(heading));
-    let mut listed: Vec<_> = groups.into_values().flatten().collect();
+    let first = help(&User::new(), &["--help"]);
+    assert!(first.lines().count() <= 40 && first.contains("spine help all"), "{first}");
+    let help = help(&User::new(), &["help", "all"]);
+    let mut listed: Vec<_> = sections(&help).into_values().flatten().collect();
     let client = client();
     let of_client = paths(&client).into_iter().filter(|path| path.len() == 1).flatten();
     let mut all: Vec<_> = of_client.chain(SERVERS).collect();

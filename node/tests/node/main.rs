@@ -20,6 +20,7 @@ mod process;
 mod relay;
 mod run;
 mod sealing;
+mod status;
 mod support;
 mod teams;
 mod terminal;

@@ -108,7 +108,9 @@ fn a_full_team_blocks_only_itself() {
     let overview = founder.run("overview").out;
     assert!(overview.contains("most of it for keys bank/") && overview.contains("photo uses"), "{overview}");
     assert!(!bob.run("overview").out.contains("pay uses"));
-    founder.succeeds("team write pay --merge --quota 1MiB");
+    assert!(founder.run("doctor").out.contains("pay uses"));
+    founder.succeeds("team write pay --merge --quota 1MiB --add-service refunds");
+    assert_eq!(json(&ada, "team show pay")["Services"], serde_json::json!(["bank", "tax-*", "refunds"]));
     ada.succeeds(&format!("kv put pay/c {value}"));
 }
 

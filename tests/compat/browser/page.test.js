@@ -4,6 +4,7 @@
 const assert = require("node:assert/strict");
 const { execSync } = require("node:child_process");
 const { after, afterEach, before, test } = require("node:test");
+const { setTimeout: delay } = require("node:timers/promises");
 const { chromium } = require("playwright-core");
 const { MARKUP, TOKEN, call, fill, put, register, registerMany, releaseCanary, report, spine } = require("./registry");
 const { DESKTOP, inspect, walk } = require("./walk");
@@ -113,6 +114,52 @@ test("an edit doesn't overwrite another one, and an earlier value can be restore
   await page.getByRole("listitem").filter({ hasText: "created" }).getByRole("link").click();
   await press("Restore");
   assert.equal(await stored(), "small");
+});
+
+test("a draft survives Back and a reload, and doesn't overwrite what was saved meanwhile", async () => {
+  await put("kv/app/draft", "first");
+  await page.goto("/ui/dc1/kv/app/draft/edit");
+  await page.getByLabel("Value").fill("mine");
+  await link("Services").click();
+  await see("photo");
+  await put("kv/app/draft", "theirs");
+  await page.goBack();
+  await page.reload();
+  assert.equal(await page.getByLabel("Value").inputValue(), "mine");
+  await press("Save");
+  await see("Somebody has changed this key");
+  assert.equal(await call("GET", "kv/app/draft?raw"), "theirs");
+  await call("DELETE", "kv/app/draft");
+});
+
+test("a double click with latency saves once, and says so", async () => {
+  let sent = 0;
+  await page.goto("/ui/dc1/kv/create");
+  await page.route("**/kv/create", async (route) => {
+    sent++;
+    await delay(150);
+    await route.continue();
+  });
+  await page.getByLabel("Key", { exact: true }).fill("app/twice");
+  await page.getByRole("button", { name: "Create" }).dblclick();
+  await see("History");
+  await page.unrouteAll();
+  assert.equal(sent, 1);
+  await call("DELETE", "kv/app/twice");
+});
+
+test("a form keeps its text when the login has ended, and is sent again after a new one", async () => {
+  const token = JSON.parse(await put("acl/token", { Policies: [{ Name: "global-management" }] }));
+  await logIn(token.SecretID);
+  await page.goto("/ui/dc1/kv/app/late/edit");
+  await page.getByLabel("Value").fill("an hour of work");
+  await call("DELETE", `acl/token/${token.AccessorID}`);
+  await press("Save");
+  assert.equal(await page.getByLabel("Value").inputValue(), "an hour of work");
+  await page.request.post("/ui/dc1/login", { form: { credential: TOKEN } });
+  await press(/Save|Send again/);
+  assert.equal(await call("GET", "kv/app/late?raw"), "an hour of work");
+  await call("DELETE", "kv/app/late");
 });
 
 test("the buttons of a key follow its deletion", async () => {

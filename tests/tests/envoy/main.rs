@@ -19,5 +19,6 @@ mod rollout;
 mod settings;
 mod sidecars;
 mod silence;
+mod status;
 mod traffic;
 mod wire;

@@ -26,6 +26,7 @@ pub(crate) fn converted(command: &[OsString]) -> Option<(Vec<OsString>, Vec<OsSt
             }
             (spine, options)
         }
+        (kind, "create", _) if KINDS.contains(&kind) => (vec![kind, "write", "--new"], after(2)),
         ("intention", "create", _) => {
             let mut options = after(2);
             let mut spine = vec!["intention", "write"];

@@ -102,7 +102,7 @@ fn about<D: Definition>(text: &str) -> String {
 /// Object that a command is about. The options are those of `consul acl`.
 #[derive(Args, Debug)]
 struct Target {
-    /// Name or ID; for a token its accessor ID, or anonymous
+    /// Name or ID
     #[arg(value_name = "NAME")]
     name_or_id: Option<String>,
     #[arg(long, hide = true, conflicts_with = "name_or_id")]

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     Connection, Format, Streams,
     exit::Failure,
+    outages,
     print::{self, Row},
 };
 
@@ -168,6 +169,8 @@ pub(super) async fn print(
             }
         }
     }
+    // A sidecar whose credential has ended isn't connected, so it has no row.
+    outages::note(client, streams, "").await;
     survey.warn_of_silent(streams)
 }
 

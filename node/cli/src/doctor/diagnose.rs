@@ -72,8 +72,8 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Problems with the servers' memory, each as a line with its remedy.
 pub(crate) fn memory_warnings(facts: &ClusterFacts) -> Vec<String> {
-    let problems = memory::room(facts).into_iter().filter(|finding| finding.result >= Verdict::Warn);
-    let line = |Finding { server, measured, remedy, .. }| match server.as_str() {
+    let problems = memory::room(facts).into_iter().filter(|finding| Verdict::of(finding) >= Verdict::Warn);
+    let line = |Finding { server, text: measured, remedy, .. }| match server.as_str() {
         "" => format!("{measured}; {remedy}"),
         server => format!("{server}: {measured}; {remedy}"),
     };

@@ -257,9 +257,11 @@ mod tests {
         let directory = facts.directory.as_mut().unwrap();
         change(directory, &mut facts.files_max, &mut facts.swap, &mut facts.taken);
         let findings = diagnose(&facts);
-        assert!(findings.iter().all(|finding| (finding.result == Verdict::Ok) == finding.remedy.is_empty()));
-        let wrong = findings.iter().filter(|finding| finding.result != Verdict::Ok);
-        wrong.map(|finding| (finding.check, finding.result)).collect()
+        assert!(
+            findings.iter().all(|finding| (Verdict::of(finding) == Verdict::Ok) == finding.remedy.is_empty())
+        );
+        let wrong = findings.iter().filter(|finding| Verdict::of(finding) != Verdict::Ok);
+        wrong.map(|finding| (finding.subject, Verdict::of(finding))).collect()
     }
 
     #[test]
@@ -300,7 +302,7 @@ mod tests {
         drop(lock);
         assert!(!collect(place.path()).await.directory.unwrap().in_use);
         let absent = diagnose(&collect(&place.path().join("absent")).await);
-        assert_eq!(absent[0].result, Verdict::Fail);
+        assert_eq!(Verdict::of(&absent[0]), Verdict::Fail);
     }
 
     #[test]

@@ -57,11 +57,16 @@ pub(super) fn full(findings: &[Finding], width: Option<usize>) -> Vec<Line> {
 /// Lines for the problems, the worst first, and for a few checks without one. The others are counted.
 pub(super) fn summary(findings: &[Finding], width: Option<usize>) -> Vec<Line> {
     let is_shown = |finding: &&Finding| {
-        !finding.remedy.is_empty() || (finding.result == Verdict::Ok && ALWAYS_SHOWN.contains(&finding.check))
+        !finding.remedy.is_empty()
+            || (Verdict::of(finding) == Verdict::Ok && ALWAYS_SHOWN.contains(&finding.subject))
     };
     let (shown, hidden): (Vec<_>, Vec<_>) = findings.iter().partition(is_shown);
     let checks = |result| -> BTreeSet<_> {
-        hidden.iter().filter(|finding| finding.result == result).map(|finding| finding.check).collect()
+        hidden
+            .iter()
+            .filter(|finding| Verdict::of(finding) == result)
+            .map(|finding| finding.subject)
+            .collect()
     };
     let mut all = paragraphs(shown);
     let unmeasured = Vec::from_iter(checks(Verdict::Unknown));
@@ -96,7 +101,8 @@ impl Paragraph<'_> {
 
 fn paragraphs<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Paragraph<'a>> {
     let mut all: Vec<Paragraph<'a>> = Vec::new();
-    for Finding { check, server, result, measured, remedy } in findings {
+    for finding @ Finding { subject: check, server, text: measured, remedy, .. } in findings {
+        let result = &Verdict::of(finding);
         let server = Some(server.as_str()).filter(|server| !server.is_empty());
         let is_equal = |other: &&mut Paragraph<'a>| {
             (other.check, other.result, &other.text, other.remedy) == (*check, *result, measured, &**remedy)

@@ -225,15 +225,14 @@ impl Catalog {
         std::iter::successors(first_from(ServiceName::least()), move |last| first_from(last.next()))
     }
 
-    /// Upstreams of all proxies, each with its first caller, by their names in lower case. O(log n) for each.
-    pub(crate) fn upstreams(&self) -> impl Iterator<Item = (&ServiceName, &ServiceName)> {
+    /// Upstreams of all proxies, by their names in lower case. O(log n) for each.
+    pub(crate) fn upstreams(&self) -> impl Iterator<Item = &ServiceName> {
         let first_from = move |upstream| {
             let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
             let start = (ProxiedCall { upstream, caller: ServiceName::least() }, least);
-            let ((call, _), ()) = self.by_call.range(start..).next()?;
-            Some((&call.upstream, &call.caller))
+            self.by_call.range(start..).next().map(|((call, _), ())| &call.upstream)
         };
-        std::iter::successors(first_from(ServiceName::least()), move |(last, _)| first_from(last.next()))
+        std::iter::successors(first_from(ServiceName::least()), move |last| first_from(last.next()))
     }
 
     /// Services with a proxy that has this upstream, by their names in lower case. O(log n) for each.

@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use super::{
-    Answer, Query, has_many_rows,
+    AGENT_STOPPED, Answer, Endpoint, Query, has_many_rows,
     maintenance::Maintenances,
     summaries::{ServiceList, ServiceSummaries, ServiceSummary},
 };
@@ -11,10 +11,8 @@ use crate::{
     access::{Access, Mode, Need, Reader, Resource, Secrecy},
     command::{CheckKind, Status},
     event::Topic,
-    health::Check,
-    id::{CheckKey, InstanceId, NodeName, ServiceName},
-    limits,
-    mesh::SIDECAR_SUFFIX,
+    health::{Check, TTL_EXPIRED},
+    id::{CheckKey, InstanceId, InstanceKey, NodeName, ServiceName},
     state::State,
     time::{Time, WallTime},
     timeline::{Subject, awaits_result, shortened, shown_output},
@@ -27,10 +25,8 @@ pub struct Failures;
 /// Value of [`Failures`].
 #[derive(Clone, Debug)]
 pub struct FailureList {
-    /// Failures by severity, by status, and then the newest first. At most [`limits::FAILURES_LISTED_MAX`].
+    /// Failures by severity, by status, and then the newest first.
     pub failures: Vec<Failure>,
-    /// Number of further ones.
-    pub more: usize,
     /// Summaries of all services, from which the severities follow.
     pub summaries: ServiceList,
 }
@@ -62,6 +58,8 @@ pub struct Failure {
     pub registered: usize,
     /// Effect on callers.
     pub severity: Severity,
+    /// For a proxy, the time at which the credential that registered it ends. 0 if that was revoked.
+    pub credential_end: Option<WallTime>,
 }
 
 /// Effect of a failure on callers, the least one first.
@@ -73,35 +71,6 @@ pub enum Severity {
     Degraded,
     /// All instances of the service or the node are critical, or all their sidecars.
     Down,
-}
-
-impl Failure {
-    /// State in one word. A node has the status of its check, because it may run although that is critical.
-    pub fn state(&self) -> &'static str {
-        match self.severity {
-            Severity::Maintenance => "maintenance",
-            Severity::Degraded | Severity::Down if self.service.is_none() => self.status.as_str(),
-            Severity::Degraded => "degraded",
-            Severity::Down => "down",
-        }
-    }
-}
-
-impl ServiceList {
-    /// Effect of the failures of a listed service and of its sidecars. `None` if all of them are passing.
-    pub fn severity(&self, own: &ServiceSummary, sidecars: Option<&ServiceSummary>) -> Option<Severity> {
-        let failing = [own].into_iter().chain(sidecars).filter(|summary| summary.unhealthy() > 0);
-        let of_summary = |summary: &ServiceSummary| {
-            if self.in_maintenance.contains(&summary.name.folded()) {
-                Severity::Maintenance
-            } else if is_service_down(Some(own), sidecars) {
-                Severity::Down
-            } else {
-                Severity::Degraded
-            }
-        };
-        failing.map(of_summary).max()
-    }
 }
 
 impl Query for Failures {
@@ -150,15 +119,16 @@ fn list(state: &State, summaries: ServiceList, reader: &Reader<'_>) -> FailureLi
     let services: Summaries<'_> =
         summaries.services.iter().map(|summary| (summary.name.folded(), summary)).collect();
     let groups = groups(state, &is_seen).into_iter();
-    let mut groups: Vec<_> =
-        groups.map(|(subject, group)| (severity(&subject, group.worst, &services), subject, group)).collect();
+    let mut groups: Vec<_> = groups
+        .map(|(subject, group)| (severity(state, reader, &subject, group.worst, &services), subject, group))
+        .collect();
     groups.sort_by_key(|(severity, _, group)| Reverse((*severity, group.worst.status, onset(group.worst))));
-    let more = groups.len().saturating_sub(limits::FAILURES_LISTED_MAX);
     let failure = |(severity, subject, group): (Severity, Subject, FailingGroup<'_>)| {
         let FailingGroup { worst, instances, .. } = group;
         let summary = subject.service().and_then(|name| services.get(name));
-        let mut output = cause(state, worst);
-        if !worst.output.is_empty() && !reader.may_read_output(&worst.node, subject.service()) {
+        let (mut output, reads_output) =
+            (cause(state, worst), reader.may_read_output(&worst.node, subject.service()));
+        if !worst.output.is_empty() && !reads_output {
             output = worst.public_output(&output).into();
         }
         Failure {
@@ -174,10 +144,11 @@ fn list(state: &State, summaries: ServiceList, reader: &Reader<'_>) -> FailureLi
             unhealthy: summary.map_or(0, |summary| summary.unhealthy()),
             registered: summary.map_or(0, |summary| summary.instances()),
             severity,
+            credential_end: credential_end(state, worst).filter(|_| reads_output),
         }
     };
-    let failures = groups.into_iter().take(limits::FAILURES_LISTED_MAX).map(failure).collect();
-    FailureList { failures, more, summaries }
+    let failures = groups.into_iter().map(failure).collect();
+    FailureList { failures, summaries }
 }
 
 fn groups<'a>(state: &'a State, is_seen: &dyn Fn(&Check) -> bool) -> BTreeMap<Subject, FailingGroup<'a>> {
@@ -191,7 +162,9 @@ fn groups<'a>(state: &'a State, is_seen: &dyn Fn(&Check) -> bool) -> BTreeMap<Su
         if !is_planned(check) && maintenances.cover(&check.node, check.definition.service.as_ref()) {
             continue;
         }
-        let Some(subject) = state.subject_of(check) else { continue };
+        let Some(subject) = state.subject_of(check).or_else(|| subject_of_alias(state, check)) else {
+            continue;
+        };
         let instances = usize::from(check.definition.service.is_some());
         let group = groups.entry(subject).or_insert(FailingGroup { worst: check, last: check, instances });
         // The checks of an instance follow each other.
@@ -204,27 +177,63 @@ fn groups<'a>(state: &'a State, is_seen: &dyn Fn(&Check) -> bool) -> BTreeMap<Su
     groups
 }
 
-fn severity(subject: &Subject, worst: &Check, services: &Summaries<'_>) -> Severity {
+/// Service of a sidecar whose alias check is worse than the instance beside it, so that it repeats something else.
+fn subject_of_alias(state: &State, check: &Check) -> Option<Subject> {
+    let sidecar = state.catalog().instance(&check.instance_key()?)?;
+    let id = InstanceId::parse(&sidecar.details.proxy.as_ref()?.destination_id).ok()?;
+    let own = state.catalog().instance(&InstanceKey { node: check.node.clone(), id })?;
+    sidecar
+        .proxied_service()
+        .filter(|_| Endpoint::of(state, own).status() < check.status)
+        .map(Subject::Health)
+}
+
+fn severity(
+    state: &State,
+    reader: &Reader<'_>,
+    subject: &Subject,
+    worst: &Check,
+    services: &Summaries<'_>,
+) -> Severity {
     if worst.definition.id.is_maintenance() {
         return Severity::Maintenance;
     }
     let is_down = subject.service().map_or(worst.status == Status::Critical, |name| {
-        let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();
-        is_service_down(services.get(name).copied(), sidecars.and_then(|name| services.get(&name).copied()))
+        let own = services.get(name);
+        // Failing proxies don't take down the instances that have none.
+        own.is_some_and(|own| own.count(Status::Critical) == own.instances())
+            || critical_proxies(state, reader, name) >= Some(own.map_or(1, |own| own.instances()))
     });
     if is_down { Severity::Down } else { Severity::Degraded }
 }
 
-/// True if all instances of a service are critical, or all their sidecars.
-fn is_service_down(own: Option<&ServiceSummary>, sidecars: Option<&ServiceSummary>) -> bool {
-    let registered = own.map_or(0, ServiceSummary::instances);
-    // Failing sidecars don't take down the instances that have none.
-    let mut both = own.into_iter().chain(sidecars);
-    both.any(|summary| summary.count(Status::Critical) >= summary.instances().max(registered))
+/// Number of a service's proxies, whatever their names. `None` unless all are critical.
+fn critical_proxies(state: &State, reader: &Reader<'_>, service: &ServiceName) -> Option<usize> {
+    let is_critical = |proxy: &Endpoint| proxy.status() == Status::Critical;
+    let proxies = state.catalog().proxies_of(service).filter(|proxy| reader.may_read_node(&proxy.node));
+    let all =
+        proxies.map(|proxy| Some(Endpoint::of(state, proxy)).filter(is_critical)).collect::<Option<_>>()?;
+    let all = state.apply_hold_to_proxies(all);
+    all.iter().all(is_critical).then_some(all.len())
+}
+
+/// A proxy whose credential has ended gets no configuration, and closes its port. Its check then looks like a crash.
+fn credential_end(state: &State, check: &Check) -> Option<WallTime> {
+    let proxy = state.catalog().instance(&check.instance_key()?).filter(|it| it.details.proxy.is_some())?;
+    let author = &state.audit().at(proxy.modify_index)?.author;
+    let (governance, authority) = (state.governance(), author.authority.as_ref());
+    let is_valid = governance.accepts(author.credentials.first()?, authority)
+        && governance.credentials_changed(&author.credentials, authority).is_some();
+    if is_valid { author.expires } else { Some(WallTime(0)) }
 }
 
 /// A new check is critical from its beginning, so it has no output even after its TTL.
 fn cause(state: &State, check: &Check) -> Arc<str> {
+    // The last output of a host's lease says that its agent is alive.
+    if check.details.host_lease && check.output.starts_with(TTL_EXPIRED) {
+        let cause = if check.output.ends_with(AGENT_STOPPED) { "was stopped" } else { "has fallen silent" };
+        return format!("{TTL_EXPIRED}: the host's agent {cause}").into();
+    }
     if !awaits_result(check) || check.modify_index != check.create_index {
         return shown_output(check);
     }

@@ -103,7 +103,7 @@ fn summary(state: &State, changes: &[KeyChange], reader: Option<&AuditReader<'_>
     let KeyChange { revision, key, .. } = &changes[0];
     let written = changes.iter().filter_map(|change| change.after.as_ref());
     let index =
-        written.clone().next().map(|row| row.modify_index).or_else(|| index_of_deletion(state, *revision));
+        written.clone().next().map(|row| row.modify_index).or_else(|| state.index_of_deletion(*revision));
     let record =
         index.and_then(|index| state.audit().records(index).next().filter(|it| it.record.index == index));
     let written = written.count() as u64;
@@ -120,8 +120,10 @@ fn summary(state: &State, changes: &[KeyChange], reader: Option<&AuditReader<'_>
     }
 }
 
-/// A deleted key leaves no index. The change log has it for a while.
-fn index_of_deletion(state: &State, revision: Revision) -> Option<Index> {
-    let index = state.index_of_revision(Revision(revision.0 - 1)).ok()?.next();
-    (index > state.changes().dropped).then_some(index)
+impl State {
+    /// Index of the request that made a revision by deleting keys. They leave none, but the change log has it for a while.
+    pub fn index_of_deletion(&self, revision: Revision) -> Option<Index> {
+        let index = self.index_of_revision(Revision(revision.0 - 1)).ok()?.next();
+        (index > self.changes().dropped).then_some(index)
+    }
 }

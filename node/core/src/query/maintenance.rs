@@ -1,9 +1,6 @@
 //! Nodes and instances in maintenance. Their checks are expected to fail, so displays count no failure.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Answer, Query, has_many_rows};
 use crate::{
@@ -11,7 +8,7 @@ use crate::{
     catalog::Instance,
     command::Status,
     event::Topic,
-    id::{InstanceId, InstanceKey, NodeName, ServiceName},
+    id::{InstanceId, InstanceKey, NodeName},
     state::State,
 };
 
@@ -93,32 +90,6 @@ impl<'a> Maintenances<'a> {
         self.drained()
             .map(|(node, id)| id.map_or_else(|| self.state.catalog().count_on_node(node), |_| 1))
             .sum()
-    }
-
-    /// Services with failing instances that are all in maintenance, by their names in lower case.
-    pub(super) fn services(&self, is_seen: &dyn Fn(&Instance) -> bool) -> BTreeSet<ServiceName> {
-        if self.places.is_empty() {
-            return BTreeSet::new();
-        }
-        let mut covered: BTreeMap<ServiceName, bool> = BTreeMap::new();
-        let mut note = |instance: &Instance| {
-            if is_seen(instance) {
-                let all = covered.entry(instance.service.name.folded()).or_insert(true);
-                *all = *all && self.cover(&instance.node, Some(&instance.service.id));
-            }
-        };
-        for (node, id, _) in self.state.health().failing() {
-            let Some(id) = id else {
-                for instance in self.state.catalog().on_node(node) {
-                    note(instance);
-                }
-                continue;
-            };
-            if let Some(instance) = self.instance(node, id.clone()) {
-                note(instance);
-            }
-        }
-        covered.into_iter().filter_map(|(name, all)| all.then_some(name)).collect()
     }
 
     /// Id of the instance that a sidecar stands beside.

@@ -1,15 +1,18 @@
 //! Queries for people who look at the mesh: the services that have proxies, and the neighbours of a service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
-use super::{Answer, Query, RegisteredCallers, callers::referring_to, has_many_rows};
+use super::{Answer, IntentionsFor, Query, RegisteredCallers, callers::referring_to, has_many_rows};
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
     event::Topic,
     id::ServiceName,
     mesh::ANY_SERVICE,
     state::State,
-    stored::ConfigKind,
+    stored::{ConfigEntry, ConfigKey, ConfigKind},
 };
 
 /// Services that have a proxy, by their names in lower case. It reads no checks and no nodes.
@@ -41,16 +44,19 @@ impl Query for ServicesWithProxies {
     }
 }
 
-/// Services that a proxy has as its upstream, each with one of its callers, by their names in lower case. They need
+/// Services that a proxy has as its upstream, each with its callers, by their names in lower case. They need
 /// have no instance.
 #[derive(Clone, Copy, Debug)]
 pub struct CalledServices;
 
 impl Query for CalledServices {
-    type Value = BTreeMap<ServiceName, ServiceName>;
+    type Value = BTreeMap<ServiceName, BTreeSet<ServiceName>>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let calls = state.catalog().upstreams().map(|(upstream, caller)| (upstream.clone(), caller.clone()));
+        let catalog = state.catalog();
+        let calls = catalog
+            .upstreams()
+            .map(|upstream| (upstream.clone(), catalog.callers_of(upstream).cloned().collect()));
         self.head(state).with(calls.collect())
     }
 
@@ -63,14 +69,52 @@ impl Query for CalledServices {
     }
 
     fn restrict(&self, mut calls: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        calls.retain(|upstream, caller| {
-            reader.sees(reader.may_read_service(upstream) && reader.may_read_service(caller))
+        calls.retain(|upstream, callers| {
+            callers.retain(|caller| {
+                reader.sees(reader.may_read_service(upstream) && reader.may_read_service(caller))
+            });
+            !callers.is_empty()
         });
         Ok(calls)
     }
 
     fn secrecy(&self) -> Secrecy {
         Secrecy::Discovery
+    }
+}
+
+/// Those of some callers to which the intentions deny every call to a service.
+#[derive(Clone, Debug)]
+pub struct DeniedCallers {
+    /// Called service.
+    pub service: ServiceName,
+    /// Callers, by their names in lower case.
+    pub callers: BTreeSet<ServiceName>,
+    /// Reads the sources whose requests an entry decides one by one, in lower case. Only its text has that.
+    pub with_permissions: fn(&ConfigEntry) -> BTreeSet<String>,
+}
+
+impl Query for DeniedCallers {
+    type Value = Vec<ServiceName>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let intentions = IntentionsFor(self.service.as_str().into()).ask(state);
+        let entry =
+            state.stored().config.get(&ConfigKey::new(ConfigKind::ServiceIntentions, self.service.as_str()));
+        let with_permissions =
+            LazyCell::new(|| entry.map_or_default(|row| (self.with_permissions)(&row.content)));
+        let is_denied = |caller: &&ServiceName| {
+            let (name, all) = (caller.as_str(), &intentions.value);
+            let source = if all.named.contains_key(name) { name } else { ANY_SERVICE };
+            !all.allows(name) && !with_permissions.contains(source)
+        };
+        let denied = self.callers.iter().filter(is_denied).cloned().collect();
+        intentions.with(denied)
+    }
+
+    // As for `MayCall`.
+    fn restrict(&self, denied: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(Need::named(Access::Read, Resource::Service, self.service.as_str())).map(|()| denied)
     }
 }
 

@@ -12,10 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{
-    Answer, CopyQuery, Endpoint, HoldsChecks, Query, ServicesAfter, VisitChecks, has_many_rows,
-    maintenance::Maintenances,
-};
+use super::{Answer, CopyQuery, Endpoint, HoldsChecks, Query, ServicesAfter, VisitChecks, has_many_rows};
 use crate::{
     access::{Need, Reader, Secrecy},
     catalog::Instance,
@@ -59,11 +56,13 @@ impl ServiceSummary {
         self.counts[status as usize]
     }
 
-    pub(super) fn instances(&self) -> usize {
+    /// Number of instances.
+    pub fn instances(&self) -> usize {
         self.counts.iter().sum()
     }
 
-    pub(super) fn unhealthy(&self) -> usize {
+    /// Number of instances that aren't passing.
+    pub fn unhealthy(&self) -> usize {
         self.instances() - self.count(Status::Passing)
     }
 
@@ -122,8 +121,6 @@ pub struct ServiceSummaries;
 pub struct ServiceList {
     /// Summaries, by the services' names in lower case.
     pub services: Vec<ServiceSummary>,
-    /// Services whose failing instances are all in maintenance, by their names in lower case.
-    pub(super) in_maintenance: BTreeSet<ServiceName>,
     /// Source of the summaries, because hidden instances can't be taken out of one.
     state: State,
 }
@@ -133,8 +130,7 @@ impl Query for ServiceSummaries {
 
     fn ask(&self, state: &State) -> Answer<ServiceList> {
         let services = summaries(state, &ServicesAfter::all());
-        let in_maintenance = Maintenances::of(state).services(&|_| true);
-        self.head(state).with(ServiceList { services, in_maintenance, state: state.clone() })
+        self.head(state).with(ServiceList { services, state: state.clone() })
     }
 
     fn head(&self, state: &State) -> Answer<()> {
@@ -146,7 +142,7 @@ impl Query for ServiceSummaries {
     }
 
     fn restrict(&self, list: ServiceList, reader: &Reader<'_>) -> Result<ServiceList, Need> {
-        let ServiceList { services, state, .. } = list;
+        let ServiceList { services, state } = list;
         let catalog = state.catalog();
         let sees_all_nodes = catalog.nodes().all(|node| reader.may_read_node(&node.name));
         let restrict = |summary: ServiceSummary| {
@@ -166,11 +162,7 @@ impl Query for ServiceSummaries {
             }
         };
         let services = services.into_iter().filter_map(restrict).collect();
-        let is_seen = |instance: &Instance| {
-            reader.may_read_node(&instance.node) && reader.may_read_service(&instance.service.name)
-        };
-        let in_maintenance = Maintenances::of(&state).services(&is_seen);
-        Ok(ServiceList { services, in_maintenance, state })
+        Ok(ServiceList { services, state })
     }
 
     fn secrecy(&self) -> Secrecy {

@@ -7,11 +7,13 @@ use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
     audit::AuditReader,
     event::Topic,
-    id::{Index, ServiceName},
+    id::{Index, InstanceKey, ServiceName},
     limits,
     state::State,
     time::WallTime,
-    timeline::{CountSeries, InstanceCounts, Subject, TimelineRow, TimelineStart, author_name},
+    timeline::{
+        CountSeries, InstanceCounts, Subject, TimelineChange, TimelineRow, TimelineStart, author_name,
+    },
 };
 
 /// Newest rows of the timeline.
@@ -20,6 +22,8 @@ pub struct RecentChanges {
     /// Service whose changes are read, with those of its sidecars, its present nodes, the intentions for its
     /// calls, and the whole mesh. `None` reads all changes.
     pub service: Option<ServiceName>,
+    /// Instance of that service. If there is one, only its rows and those of its node are read.
+    pub instance: Option<InstanceKey>,
     /// Greatest number of rows. It is reduced to [`limits::TIMELINE_PAGE_ROWS_MAX`].
     pub limit: usize,
 }
@@ -64,6 +68,17 @@ impl Query for RecentChanges {
 }
 
 impl RecentChanges {
+    fn is_wanted(&self, row: &TimelineRow) -> bool {
+        self.instance.as_ref().is_none_or(|wanted| match &row.change {
+            TimelineChange::Status(change) => {
+                change.check.node == wanted.node
+                    && change.instance.as_ref().is_none_or(|(_, id)| *id == wanted.id)
+            }
+            TimelineChange::Instance { key, .. } => key == wanted,
+            TimelineChange::Config { .. } | TimelineChange::Hold(..) => false,
+        })
+    }
+
     fn read(&self, state: &State, is_seen: &dyn Fn(&TimelineRow) -> bool) -> TimelinePage {
         let timeline = state.timeline();
         let limit = self.limit.min(limits::TIMELINE_PAGE_ROWS_MAX);
@@ -87,7 +102,7 @@ impl RecentChanges {
                 |(_, row)| matches!(&row.subject, Subject::Node(node) if state.catalog().is_on(&name, node)),
             );
             let all = own.chain(of_nodes).chain(timeline.of_caller(&name));
-            let mut rows: Vec<_> = all.filter(|(_, row)| is_seen(row)).collect();
+            let mut rows: Vec<_> = all.filter(|(_, row)| self.is_wanted(row) && is_seen(row)).collect();
             rows.sort_unstable_by_key(|(key, _)| Reverse(*key));
             // A service may be its own caller.
             rows.dedup_by_key(|(key, _)| *key);

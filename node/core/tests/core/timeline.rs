@@ -44,7 +44,7 @@ fn two_services() -> State {
 
 fn page(state: &State, service: Option<&str>) -> TimelinePage {
     let service = service.map(|name| ServiceName::parse(name).expect("a name"));
-    RecentChanges { service, limit: usize::MAX }.ask(state).value
+    RecentChanges { service, instance: None, limit: usize::MAX }.ask(state).value
 }
 
 /// Changes of a service in short, the newest first.
@@ -130,10 +130,10 @@ fn services_that_are_down_come_first_and_a_maintenance_last() {
         apply(&mut state, second, line);
     }
     let short = |it: &spine_core::Failure| {
-        format!("{} {} {}/{}", it.service.as_ref().unwrap(), it.state(), it.unhealthy, it.registered)
+        format!("{} {:?} {}/{}", it.service.as_ref().unwrap(), it.severity, it.unhealthy, it.registered)
     };
     let failures: Vec<_> = Failures.ask(&state).value.failures.iter().map(short).collect();
-    assert_eq!(failures, ["OrderAPI down 1/1", "web degraded 1/2", "api maintenance 1/1"]);
+    assert_eq!(failures, ["OrderAPI Down 1/1", "web Degraded 1/2", "api Maintenance 1/1"]);
 }
 
 #[test]
@@ -191,7 +191,8 @@ fn the_right_to_a_service_shows_the_changes_of_its_sidecar() {
         });
         let rules = RuleSet::new(rules.to_vec()).unwrap();
         let reader = Reader::new(Mode::All, Some(&rules));
-        let page = RecentChanges { service: None, limit: 10 }.ask_as(&state, &reader).unwrap().value;
+        let page =
+            RecentChanges { service: None, instance: None, limit: 10 }.ask_as(&state, &reader).unwrap().value;
         assert_eq!(page.rows.len(), rows, "{service}");
         assert_eq!(FailingSince(check.clone()).ask_as(&state, &reader).unwrap().value.since, since);
     }
@@ -284,23 +285,16 @@ fn a_flapping_check_pushes_out_only_its_own_changes_of_status() {
 }
 
 #[test]
-fn rows_and_failures_of_many_services_are_bounded() {
+fn rows_of_many_services_are_bounded() {
     let mut state = two_services();
     for number in 0..limits::TIMELINE_ROWS_MAX {
-        let check = if number <= limits::FAILURES_LISTED_MAX {
-            format!("'c{number}@s{number}:ttl'")
-        } else {
-            String::new()
-        };
-        apply(&mut state, 5, &format!("register m{} node-address=h service=s{number} {check}", number % 100));
+        apply(&mut state, 5, &format!("register m{} node-address=h service=s{number}", number % 100));
     }
     assert!(changes(&state, "web").is_empty());
     assert_eq!(changes(&state, "s0"), ["s0 Registered"]);
     assert_eq!(page(&state, Some("web")).start.unwrap().index, Index(3));
     let all = page(&state, None);
     assert_eq!((all.rows.len(), all.start.unwrap().wall), (limits::TIMELINE_PAGE_ROWS_MAX, wall(5)));
-    let list = Failures.ask(&state).value;
-    assert_eq!((list.failures.len(), list.more), (limits::FAILURES_LISTED_MAX, 1));
 }
 
 #[test]

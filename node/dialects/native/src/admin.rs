@@ -82,8 +82,10 @@ impl Admin for Api {
         let view = self.registry.newest_view(&self.open(request).0);
         view.require(Need::unnamed(Access::Read, Resource::Operator))?;
         let began = tokio::time::Instant::now();
-        let findings = spine_registry::overview::unfinished(&view);
-        let findings = findings.into_iter().map(crate::overview::finding).collect();
+        let teams = spine_registry::overview::teams(&view, &*self.registry).into_iter();
+        let full_teams = teams.filter(|team| team.status > Some(spine_core::Status::Passing));
+        let findings = spine_registry::overview::unfinished(&view).into_iter().chain(full_teams);
+        let findings = findings.map(crate::overview::finding).collect();
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         let diagnosis = self.host()?.diagnose().await;
         let took_us = diagnosis.took_us.saturating_add(took_us);

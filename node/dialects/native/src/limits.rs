@@ -35,3 +35,5 @@ pub const TARGETS_MAX: usize = 10_000;
 pub const TARGETS_BYTES_MAX: usize = 3 << 20;
 /// Locks that guard one transaction. The queue of each is read before the transaction is proposed.
 pub const TRANSACTION_LOCKS_MAX: usize = 8;
+/// Greatest number of problems in one overview. The rest is counted.
+pub const FAILURES_LISTED_MAX: usize = 50;

@@ -1,24 +1,26 @@
 //! Overview of the cluster, and the history of a service. Both are read from this server's newest state,
 //! because they are needed most while there is no leader.
 
-use spine_core::{Failure, Severity, limits::FAILURES_LISTED_MAX};
+use spine_core::ServiceName;
 use spine_proto::v1;
 use spine_registry::{
     Error, Read,
     history::{self, Described, History},
-    overview::{self, Finding},
-    reach::outages::Outage,
+    overview,
+    status::{Finding, Problem, ProblemKind, Subject},
     workers::Effort,
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, encode};
+use super::{Api, encode, limits::FAILURES_LISTED_MAX};
 
 /// Number of changes for a request without a limit.
 const CHANGES_DEFAULT: usize = 50;
 
 /// Number of the latest changes in the overview.
 const CHANGES_SHOWN: usize = 15;
+/// The same for one service, whose overview fits on one screen.
+const SERVICE_CHANGES_SHOWN: usize = 6;
 
 #[tonic::async_trait]
 impl v1::overview_server::Overview for Api {
@@ -26,49 +28,38 @@ impl v1::overview_server::Overview for Api {
         &self,
         request: Request<v1::GetOverviewRequest>,
     ) -> Result<Response<v1::GetOverviewResponse>, Status> {
-        let (cx, _) = self.open(request);
+        let (cx, request) = self.open(request);
         let view = self.registry.newest_view(&cx);
         if !view.access_settings().has_public_discovery() {
             view.require_credential()?;
         }
-        let servers = overview::ask_leader(&*self.registry, &view).await;
-        let (registry, wall) = (self.registry.clone(), view.wall());
-        let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
-        let stale = registry.status().leader.is_none();
-        let (client, clients) = (view.client(), overview::clients(&view, &*self.registry));
-        let read = move || overview::of(&view, &*registry, servers.as_ref(), upkeep.as_ref(), CHANGES_SHOWN);
+        let status = self.registry.status();
+        let (client, wall) = (view.client(), view.wall());
         // It mustn't wait behind clients' costly work, least of all while many checks fail.
-        let found = self.workers().make(&client, Effort::Brief, read).await?;
-        // A service that is down must not also be called degraded.
-        let is_shown = |it: &&Failure| {
-            let has_outage =
-                it.service.as_ref().is_some_and(|it| found.outages.found.contains_key(&it.folded()));
-            !has_outage || it.severity == Severity::Maintenance
+        let (mut response, problems) = if request.service.is_empty() {
+            let servers = overview::ask_leader(&*self.registry, &view).await;
+            let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
+            let (registry, clients) = (self.registry.clone(), overview::clients(&view, &*self.registry));
+            let read =
+                move || overview::of(&view, &*registry, servers.as_ref(), upkeep.as_ref(), CHANGES_SHOWN);
+            whole(self.workers().make(&client, Effort::Brief, read).await?, clients)
+        } else {
+            let (name, datacenter) =
+                (ServiceName::parse(&request.service).map_err(Error::from)?, status.datacenter);
+            let read = move || overview::of_service(&view, &datacenter, &name, SERVICE_CHANGES_SHOWN);
+            let found = self.workers().make(&client, Effort::Brief, read).await?;
+            let (findings, history) =
+                (found.findings.into_iter().map(finding).collect(), Some(changes(found.history)));
+            (
+                v1::GetOverviewResponse { service: request.service, findings, history, ..Default::default() },
+                found.problems,
+            )
         };
-        let outages = found.outages.found.values().map(outage);
-        let mut failures: Vec<_> =
-            outages.chain(found.failures.iter().filter(is_shown).map(failure)).collect();
-        let unlisted = failures.len().saturating_sub(FAILURES_LISTED_MAX);
-        failures.truncate(FAILURES_LISTED_MAX);
-        Ok(Response::new(v1::GetOverviewResponse {
-            server: self.name.to_string(),
-            wall_ms: wall.0,
-            findings: [found.cluster, found.restart]
-                .into_iter()
-                .chain(found.upkeep)
-                .chain([clients])
-                .map(finding)
-                .collect(),
-            instances: found.instances.map(|counts| v1::InstanceCounts {
-                passing: counts.passing as u64,
-                warning: counts.warning as u64,
-                critical: counts.critical as u64,
-            }),
-            failures,
-            more_failures: (found.more_failures + unlisted) as u64,
-            history: Some(changes(found.history)),
-            stale,
-        }))
+        response.failures = problems.iter().take(FAILURES_LISTED_MAX).map(failure).collect();
+        response.more_failures = problems.len().saturating_sub(FAILURES_LISTED_MAX) as u64;
+        (response.server, response.wall_ms, response.stale) =
+            (self.name.to_string(), wall.0, status.leader.is_none());
+        Ok(Response::new(response))
     }
 
     async fn get_service_history(
@@ -76,7 +67,7 @@ impl v1::overview_server::Overview for Api {
         request: Request<v1::GetServiceHistoryRequest>,
     ) -> Result<Response<v1::GetServiceHistoryResponse>, Status> {
         let (cx, request) = self.open(request);
-        let service = spine_core::ServiceName::parse(&request.service).map_err(Error::from)?;
+        let service = ServiceName::parse(&request.service).map_err(Error::from)?;
         let limit = if request.limit == 0 { CHANGES_DEFAULT } else { request.limit as usize };
         let view = self.registry.newest_view(&cx);
         let (wall, stale) = (view.wall(), self.registry.status().leader.is_none());
@@ -93,37 +84,53 @@ impl v1::overview_server::Overview for Api {
     }
 }
 
-pub(crate) fn finding(Finding { subject, status, text, remedy }: Finding) -> v1::OverviewFinding {
+pub(crate) fn finding(Finding { subject, status, text, remedy, .. }: Finding) -> v1::OverviewFinding {
     let status = status.map_or(v1::Status::Unspecified, encode::status).into();
     v1::OverviewFinding { subject: subject.into(), status, text, remedy }
 }
 
-fn failure(failure: &Failure) -> v1::FailingSubject {
-    v1::FailingSubject {
-        service: failure.service.as_ref().map_or_default(ToString::to_string),
-        node: failure.node.to_string(),
-        instance: failure.instance.as_ref().map_or_default(ToString::to_string),
-        check: failure.check.to_string(),
-        status: encode::status(failure.status).into(),
-        since_ms: failure.since.map(|since| since.0),
-        output: failure.output.to_string(),
-        instances: failure.instances as u64,
-        state: failure.state().into(),
-        unhealthy: failure.unhealthy as u64,
-        registered: failure.registered as u64,
-        remedy: String::new(),
-    }
+/// Parts of the response that only the overview of the whole cluster has, and its problems.
+fn whole(found: overview::Overview, clients: Finding) -> (v1::GetOverviewResponse, Vec<Problem>) {
+    // A team has no right to these, and no use for being told so.
+    let is_told = |finding: &Finding| !found.is_of_team || finding.status.is_some();
+    let cluster = [found.cluster, found.restart].into_iter().filter(is_told);
+    let response = v1::GetOverviewResponse {
+        findings: cluster.chain(found.upkeep).chain(Some(clients).filter(is_told)).map(finding).collect(),
+        instances: found.instances.map(|counts| v1::InstanceCounts {
+            passing: counts.passing as u64,
+            warning: counts.warning as u64,
+            critical: counts.critical as u64,
+        }),
+        history: Some(changes(found.history)),
+        of_team: found.is_of_team,
+        ..Default::default()
+    };
+    (response, found.problems)
 }
 
-fn outage(outage: &Outage) -> v1::FailingSubject {
+fn failure(problem: &Problem) -> v1::FailingSubject {
+    let mut encoded = v1::FailingSubject {
+        status: encode::status(problem.condition.status().unwrap_or(spine_core::Status::Critical)).into(),
+        state: problem.state().into(),
+        output: problem.cause.clone(),
+        remedy: problem.remedy.clone(),
+        ..Default::default()
+    };
+    match &problem.subject {
+        Subject::Service(name) => encoded.service = name.to_string(),
+        Subject::Node(name) => encoded.node = name.to_string(),
+    }
+    let (ProblemKind::Check(check) | ProblemKind::NodeCheck(check)) = &problem.kind else { return encoded };
     v1::FailingSubject {
-        service: outage.service.to_string(),
-        status: v1::Status::Critical.into(),
-        state: "down".into(),
-        output: outage.cause.clone(),
-        registered: outage.registered as u64,
-        remedy: outage.remedy.clone(),
-        ..v1::FailingSubject::default()
+        node: check.node.to_string(),
+        instance: check.instance.as_ref().map_or_default(ToString::to_string),
+        check: check.check.to_string(),
+        status: encode::status(check.status).into(),
+        since_ms: check.since.map(|since| since.0),
+        instances: check.instances as u64,
+        unhealthy: check.unhealthy as u64,
+        registered: check.registered as u64,
+        ..encoded
     }
 }
 

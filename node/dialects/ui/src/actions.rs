@@ -7,14 +7,13 @@ use axum::response::{IntoResponse, Redirect, Response};
 use bytes::Bytes;
 use http::{StatusCode, header};
 use spine_core::{
-    Command, Delete, Deregister, GetKey, Guard, Index, Key, KeyRange, KvRow, Outcome, Put, Rejection, Repeat,
-    Scope, Target,
+    Command, Delete, GetKey, Guard, Index, Key, KeyRange, KvRow, Outcome, Put, Rejection, Repeat,
     access::{Access, Need, Reason, Resource},
 };
 use spine_registry::{AdminCommand, Error};
 
 use super::{
-    page::Page,
+    page::{Field, Form, Input, Page, text},
     pages::{self, key_forms},
     path::PagePath,
     visit::{self, Visit},
@@ -22,6 +21,18 @@ use super::{
 
 /// Longest cookie that all browsers store, in bytes.
 const COOKIE_BYTES_MAX: usize = 4_096;
+
+/// Fields of the forms that change something, with their labels.
+const TYPED_FIELDS: [(&str, &str); 6] = [
+    ("key", "Key"),
+    ("value", "Value"),
+    ("reason", "Reason"),
+    ("shares", "Shares in percent"),
+    ("caller", "Calling service"),
+    ("action", "Decision"),
+];
+/// Fields that say what such a form has shown.
+const HIDDEN_FIELDS: [&str; 3] = ["index", "input", "state"];
 
 /// Carries out the form of a page. After a change the browser is sent to the page that shows it. Otherwise it
 /// gets the form again, with the reason and with what its user has typed.
@@ -66,6 +77,26 @@ pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
     Ok(Page::respond(&page, visit))
 }
 
+/// Page for a form that can't be shown again, as without a valid credential or a leader. It keeps what was typed.
+pub(super) fn failed(visit: &Visit, error: Error) -> Page {
+    let typed = TYPED_FIELDS.into_iter().filter_map(|(name, label)| {
+        let input = if name == "value" { Input::Lines } else { Input::Typed("text") };
+        Some(Field::new(name, label, input, visit.fields.get(name)?))
+    });
+    let mut fields: Vec<_> = typed.collect();
+    let mut page = Page::from(error);
+    if !fields.is_empty() {
+        fields.extend(
+            HIDDEN_FIELDS.into_iter().filter_map(|name| Some(Field::hidden(name, visit.fields.get(name)?))),
+        );
+        page.paragraph(text(
+            "What you have typed is kept below. If you must log in, do that in another tab.",
+        ));
+        page.form = Some(Form { fields, button: "Send again" });
+    }
+    page
+}
+
 fn go_to(visit: &Visit, page: &impl Display) -> Redirect {
     Redirect::to(&format!("{}{page}", visit.base()))
 }
@@ -97,54 +128,54 @@ pub(super) fn known_page(next: &str) -> String {
 /// the form showed it.
 async fn change(visit: &Visit) -> Result<Option<PagePath>, Error> {
     let registry = &visit.site.registry;
-    let cx = visit.context();
-    let (command, next) = match &visit.path {
+    let (key, put) = match &visit.path {
         PagePath::NewKey(_) => {
             let key = Key::from(visit.field("key").to_owned());
-            (put(visit, &key, key_forms::typed_value(visit, None), None), PagePath::Key(key))
+            let put = put(visit, &key, key_forms::typed_value(visit, None), None);
+            (key, Some(put))
         }
         PagePath::EditKey(key) => {
-            let row = visit.ask(&GetKey(key.clone()))?;
+            let row = key_forms::replaced(visit, key, None)?;
             let value = key_forms::typed_value(visit, row.as_deref());
-            (put(visit, key, value, row.as_deref()), PagePath::Key(key.clone()))
+            (key.clone(), Some(put(visit, key, value, row.as_deref())))
         }
         PagePath::KeyVersion(key, revision) => {
-            let value = key_forms::version(visit, key, *revision)?.value.clone();
-            let row = visit.ask(&GetKey(key.clone()))?;
-            (put(visit, key, value, row.as_deref()), PagePath::Key(key.clone()))
+            let earlier = key_forms::version(visit, key, *revision)?;
+            let row = key_forms::replaced(visit, key, Some(&earlier))?;
+            (key.clone(), Some(put(visit, key, earlier.value.clone(), row.as_deref())))
         }
-        PagePath::DeleteKey(key) => {
-            let delete = Delete { range: KeyRange::one(key.clone()), guard: guard(visit) };
-            (Command::Delete(delete), PagePath::Key(key.clone()))
-        }
+        PagePath::DeleteKey(key) => (key.clone(), None),
         PagePath::Deregister(_, instance) => {
-            let node = instance.node.clone();
-            let target = Target::Instance(instance.id.clone());
-            (
-                Command::Deregister(Deregister { node, target, scope: Scope::Node }),
-                PagePath::Node(instance.node.clone()),
-            )
+            registry.propose(&visit.context(), pages::instances::deregistration(instance)).await?.result?;
+            return Ok(Some(PagePath::Node(instance.node.clone())));
         }
         PagePath::Transfer(server) => {
-            registry.admin(&cx, AdminCommand::Transfer { name: Some(server.as_str().into()) }).await?;
+            registry
+                .admin(&visit.context(), AdminCommand::Transfer { name: Some(server.as_str().into()) })
+                .await?;
             return Ok(Some(PagePath::Cluster));
         }
         _ => return Err(Rejection::Invalid("this page has no form".into()).into()),
     };
-    let outcome = registry.propose(&cx, command).await?.result?;
-    Ok((!matches!(outcome, Outcome::GuardFailed { .. })).then_some(next))
+    let wanted = put.as_ref().map(|put| put.value.clone());
+    let delete = || Command::Delete(Delete { range: KeyRange::one(key.clone()), guard: guard(visit) });
+    let outcome = registry.propose(&visit.context(), put.map_or_else(delete, Command::Put)).await?.result?;
+    // The second request of a double click meets the write of the first.
+    let is_as_wanted = !matches!(outcome, Outcome::GuardFailed { .. })
+        || visit.consistent().await?.ask(&GetKey(key.clone()))?.map(|row| row.value.clone()) == wanted;
+    Ok(is_as_wanted.then_some(PagePath::Key(key)))
 }
 
-/// Command that changes the value of a key. Its flags and its lease stay.
-fn put(visit: &Visit, key: &Key, value: Bytes, present: Option<&KvRow>) -> Command {
-    Command::Put(Put {
+/// Write of a new value. The key keeps the flags and the lease of the row that it replaces.
+fn put(visit: &Visit, key: &Key, value: Bytes, replaced: Option<&KvRow>) -> Put {
+    Put {
         key: key.clone(),
         value,
-        flags: present.map_or(0, |row| row.flags),
-        lease: present.and_then(|row| row.lease),
+        flags: replaced.map_or(0, |row| row.flags),
+        lease: replaced.and_then(|row| row.lease),
         guard: guard(visit),
         repeat: Repeat::Skip,
-    })
+    }
 }
 
 /// Condition that the key is as the form showed it.

@@ -177,11 +177,6 @@ fn tabs(path: &PagePath) -> Vec<(&'static str, PagePath, bool)> {
 /// Problems of the cluster that every page shows.
 fn warnings(visit: &Visit) -> Vec<Line> {
     let mut warnings = Vec::new();
-    if visit.status.leader.is_none() {
-        warnings.push(
-            text("This server knows no leader: what you see may be old, and nothing can be changed.").into(),
-        );
-    }
     // A refusal would be counted and logged with each update of each page.
     if visit.path != PagePath::Repair(Repair::ReleaseHold)
         && visit.view.would_allow(&Need::unnamed(Access::Read, Resource::Operator))

@@ -15,8 +15,8 @@
 //!
 //! The crate depends on `spine-registry`, `spine-model` and `spine-core`, and on nothing that implements the registry.
 //!
-//! `chart.rs` and `graph.rs` compute the geometry of drawings, and `diff.rs` compares values. `condition.rs` tells a
-//! maintenance from a failure. `repair/` plans a change for its preview, and again before its guarded write.
+//! `chart.rs` and `graph.rs` compute the geometry of drawings, and `diff.rs` compares values. `condition.rs` draws
+//! the conditions of `spine_registry::status`; no page computes one. `repair/` plans a change for its preview, and again before its guarded write.
 //! Invariants: what the reader may not read is shown as unknown; a repair is written only with the warnings that it
 //! has shown.
 
@@ -148,7 +148,7 @@ async fn submit(State(site): State<Site>, request: Request) -> Response {
         Ok(meter) => meter,
         Err(page) => return page.respond(&visit),
     };
-    actions::run(&visit).await.unwrap_or_else(|error| Page::from(error).respond(&visit))
+    actions::run(&visit).await.unwrap_or_else(|error| actions::failed(&visit, error).respond(&visit))
 }
 
 /// Response with an embedded file. The browser caches it, but checks for a new version each time, so an

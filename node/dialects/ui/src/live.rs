@@ -18,7 +18,7 @@ const EVENT_GAP: Duration = Duration::from_millis(300);
 /// The same for changes of keys in a timeline, so that a busy key keeps no processor busy.
 const KEY_GAP: Duration = Duration::from_secs(3);
 /// Longest silence. The script takes a longer one for a lost connection.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Changes that one browser waits for.
 struct Subscription {
@@ -98,10 +98,7 @@ impl Subscription {
 
     fn interest(&self) -> Interest {
         match &self.section {
-            PagePath::Services | PagePath::Nodes => {
-                vec![Topic::Instances, Topic::Nodes, Topic::Checks, Topic::ConfigEntries]
-            }
-            PagePath::Overview | PagePath::Intentions => vec![
+            PagePath::Overview | PagePath::Services | PagePath::Nodes | PagePath::Intentions => vec![
                 Topic::Instances,
                 Topic::Nodes,
                 Topic::Checks,

@@ -8,7 +8,7 @@ use spine_registry::Error;
 
 use crate::{
     chart::{self, Chart, Lanes, Segment},
-    condition::Condition,
+    condition::{Condition, mark},
     diff::DiffLine,
     graph::Graph,
     limits,
@@ -374,7 +374,7 @@ pub(super) fn link(text: impl Display, to: impl Display) -> Piece {
 
 pub(super) fn health(condition: impl Into<Condition>) -> Piece {
     let condition = condition.into();
-    condition.mark(condition.as_str())
+    mark(condition, condition.as_str())
 }
 
 pub(super) fn button(text: impl Display, to: impl Display) -> Piece {

@@ -8,21 +8,19 @@ use std::{collections::BTreeMap, sync::OnceLock};
 use axum::body::Body;
 use futures::TryStreamExt;
 use http::{HeaderMap, StatusCode, header, request::Parts};
-use spine_core::{Check, Dialect, Endpoint, Query, ServiceList, ServiceSummary};
+use spine_core::{Check, Dialect, Endpoint, Query, ServiceSummary};
 use spine_registry::{
     Consistency, Context, Error, NodeStatus, Read, View,
     access::{BodyMeter, Demand, precheck},
     client_address,
-    limits::OUTAGE_INSTANCES_MAX,
-    reach::outages::{self, Outages},
     registry::Credential,
+    status::{Condition, Maintenances, Statuses, Tally},
 };
 use tokio::time::timeout;
 use url::form_urlencoded;
 
 use super::{
     Site,
-    condition::{Condition, Maintenances, Tally},
     page::Page,
     path::{self, PagePath},
 };
@@ -43,6 +41,7 @@ pub(super) struct Visit {
     /// Part of the path before `/ui`, if the request comes through `spine ui`.
     prefix: Option<String>,
     maintenances: OnceLock<Maintenances>,
+    statuses: OnceLock<Result<Box<Statuses>, Error>>,
 }
 
 impl Visit {
@@ -61,6 +60,7 @@ impl Visit {
             is_secure: text(&request.headers, "origin").is_some_and(|origin| origin.starts_with("https:")),
             prefix: proxied::prefix(&request.headers).map(str::to_owned),
             maintenances: OnceLock::new(),
+            statuses: OnceLock::new(),
             status,
             site,
         }
@@ -134,6 +134,7 @@ impl Visit {
             is_secure: self.is_secure,
             prefix: self.prefix.clone(),
             maintenances: OnceLock::new(),
+            statuses: OnceLock::new(),
         })
     }
 
@@ -166,9 +167,15 @@ impl Visit {
         self.maintenances.get_or_init(|| Maintenances::read(&self.view))
     }
 
-    /// Listed services that are down because of their config entries or of maintenance.
-    pub(super) fn outages(&self, list: &ServiceList) -> Outages {
-        outages::all(&self.view, &self.status.datacenter, list, OUTAGE_INSTANCES_MAX)
+    pub(super) fn statuses(&self) -> Result<&Statuses, Error> {
+        let focus = match &self.path {
+            PagePath::Service(name) | PagePath::Topology(name) => Some(name),
+            _ => None,
+        };
+        let statuses = self
+            .statuses
+            .get_or_init(|| Statuses::of(&self.view, &self.status.datacenter, focus).map(Box::new));
+        statuses.as_deref().map_err(Error::clone)
     }
 
     /// Value of a field. Empty if it is missing.

@@ -4,6 +4,8 @@
 
 #[path = "mesh_pages/repairs.rs"]
 mod repairs;
+#[path = "mesh_pages/statuses.rs"]
+mod statuses;
 
 use axum::{Router, body::Body};
 use http::{Request, StatusCode};
@@ -52,7 +54,7 @@ impl Site {
         let body = format!(
             r#"{{"Node": "host", "Address": "10.0.0.1", "Service": {{"Kind": "connect-proxy", "Port": 21000,
                 "Service": "{name}-sidecar-proxy",
-                "Proxy": {{"DestinationServiceName": "{name}", "Upstreams": [{}]}}}}}}"#,
+                "Proxy": {{"DestinationServiceName": "{name}", "LocalServicePort": 80, "Upstreams": [{}]}}}}}}"#,
             upstreams.join(",")
         );
         self.put("/v1/catalog/register", body).await;
@@ -169,7 +171,7 @@ async fn the_topology_has_each_call_with_the_intention_that_decides_it() {
     assert_eq!(
         rows(&page, "callers"),
         [
-            "batch 1 passing | denied | intention * → api | its proxies",
+            "batch degraded, 1 passing | denied | intention * → api | its proxies",
             "web 1 passing | allowed | intention Web → api | its proxies",
             "all other services | denied | intention * → api",
         ]
@@ -177,7 +179,7 @@ async fn the_topology_has_each_call_with_the_intention_that_decides_it() {
     assert_eq!(
         rows(&page, "upstreams"),
         [
-            "mail no instance | denied | intention api → * | not split",
+            "mail down, no instance | denied | intention api → * | not split",
             "db 1 passing | allowed | intention api → db | not split",
         ]
     );
@@ -197,14 +199,15 @@ async fn a_split_leads_to_its_targets_and_their_intentions_decide() {
     assert_eq!(
         rows(&page, "upstreams"),
         [
-            "api 1 passing | denied | intention * → api | v1 87.5%",
+            "api degraded, 1 passing | denied | intention * → api | v1 87.5%",
             "next no instance | allowed | the default | 12.5% of api",
         ]
     );
     assert!(drawing(&page).contains("v1 87.5%"));
     assert_eq!(
         rows(&site.page("services/next/topology", None).await, "callers")[..2],
-        ["batch", "web"].map(|name| format!("{name} 1 passing | allowed | the default | its proxies"))
+        ["batch degraded,", "web"]
+            .map(|name| format!("{name} 1 passing | allowed | the default | its proxies"))
     );
 
     let routes =
@@ -215,7 +218,7 @@ async fn a_split_leads_to_its_targets_and_their_intentions_decide() {
     assert_eq!(upstreams[2], "db 1 passing | allowed | intention api → db | without a route");
     assert_eq!(
         rows(&site.page("services/old/topology", None).await, "callers")[0],
-        "api 1 passing | denied | intention api → * | its proxies"
+        "api degraded, 1 passing | denied | intention api → * | its proxies"
     );
 }
 

@@ -9,9 +9,9 @@ use axum::{body::Body, response::Response};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use spine_core::{
-    AccessBootstrap, Command, GovernanceChange, Guard, Index, Member, MemberReport, MemberStatus, NodeName,
-    Put, Repeat,
-    access::{Mode, Token},
+    AccessBootstrap, Command, Delete, GetKey, GovernanceChange, Guard, Index, KeyRange, LeaseGrant, LeaseId,
+    Member, MemberReport, MemberStatus, NodeName, Put, Query, Repeat, Ttl,
+    access::{Access, Mode, NamePattern, Token},
     limits::VALUE_BYTES_MAX,
 };
 use spine_fixtures::governed::Governed;
@@ -329,4 +329,107 @@ async fn typed_addresses_lead_to_their_pages() {
     put(&site, "shop/cart/size", "1").await;
     assert!(page(&site, "dc1/kv/shop/cart").await.contains("kv/shop/cart/size/view"));
     assert_eq!(send(&site, "dc1/locks", &[], None).await.status(), StatusCode::OK);
+}
+
+#[tokio::test]
+async fn the_second_request_of_a_double_click_succeeds() {
+    let site = open().await;
+    let twice = async |path: &str, form: &str| {
+        for _ in 0..2 {
+            assert_eq!(send(&site, path, &[], Some(form)).await.status(), StatusCode::SEE_OTHER, "{path}");
+        }
+    };
+    twice("dc1/kv/create", "key=new&value=1").await;
+    twice("dc1/kv/a/edit", &format!("value=2&index={}", put(&site, "a", "1").await)).await;
+    twice("dc1/kv/a/delete", &format!("index={}", put(&site, "a", "3").await)).await;
+    assert_eq!([value(&site, "new").await, value(&site, "a").await], ["1", ""]);
+}
+
+#[tokio::test]
+async fn a_form_that_fails_keeps_what_was_typed() {
+    let site = Governed::start(Mode::All, false).await;
+    let cookie = format!("spine-{}=expired", site.local.status().cluster_id);
+    let refused = send(&site, "dc1/kv/a/edit", &[("cookie", &cookie)], Some("value=my+work&index=7")).await;
+    assert_eq!(refused.status(), StatusCode::FORBIDDEN);
+    let page = text(refused).await;
+    assert!(page.contains("my work</textarea>") && page.contains(r#"name="index" value="7""#), "{page}");
+
+    let site = open().await;
+    site.local.set_leaderless(true);
+    let page = text(send(&site, "dc1/repair/drain/n1", &[], Some("reason=new+disk")).await).await;
+    assert!(page.contains(r#"name="reason" value="new disk""#) && page.contains("notice stale"), "{page}");
+}
+
+#[tokio::test]
+async fn a_deleted_key_comes_back_with_its_flags_and_line_ends_but_never_without_its_lease() {
+    let site = open().await;
+    let write = async |key: &'static str, flags, lease| {
+        let (guard, repeat) = (Guard::Always, Repeat::Skip);
+        site.apply(Command::Put(Put {
+            key: key.into(),
+            value: "a\r\nb".into(),
+            flags,
+            lease,
+            guard,
+            repeat,
+        }))
+        .await;
+        let revision = site.local.hub().newest().revision();
+        let form = page(&site, &format!("dc1/kv/{key}/delete")).await;
+        site.apply(Command::Delete(Delete { range: KeyRange::one(key.into()), guard })).await;
+        (revision, form.contains("the holder loses the lock"))
+    };
+    let row = |key: &'static str| GetKey(key.into()).ask(&site.local.hub().newest()).value;
+    let post = async |path: String, form| send(&site, &path, &[], Some(form)).await.status();
+
+    let (revision, warns) = write("restored", 42, None).await;
+    post(format!("dc1/kv/restored/revision-{revision}"), "index=0").await;
+    assert_eq!((row("restored").unwrap().flags, warns), (42, false));
+
+    write("saved", 7, None).await;
+    post("dc1/kv/saved/edit".into(), "index=0&value=a%0D%0Ac").await;
+    assert_eq!(row("saved").map(|row| (row.flags, row.value.clone())), Some((7, "a\r\nc".into())));
+
+    site.apply(Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl: Ttl::seconds(60) })).await;
+    let (revision, warns) = write("leased", 0, Some(LeaseId(1))).await;
+    assert_eq!(post(format!("dc1/kv/leased/revision-{revision}"), "index=0").await, StatusCode::BAD_REQUEST);
+    assert_eq!((row("leased"), warns), (None, true));
+}
+
+#[tokio::test]
+async fn a_lock_shows_its_holder_and_then_its_waiters() {
+    let site = open().await;
+    for id in [0xb7, 0xa1, 0xc3].map(LeaseId) {
+        site.apply(Command::LeaseGrant(LeaseGrant { id, ttl: Ttl::seconds(60) })).await;
+        let (key, guard, repeat) = (format!("deploy/{id}").into(), Guard::Always, Repeat::Skip);
+        site.apply(Command::Put(Put { key, value: "".into(), flags: 0, lease: Some(id), guard, repeat }))
+            .await;
+    }
+    let locks = page(&site, "dc1/leases?q=deploy").await;
+    let row = locks.split_once(">deploy<").unwrap().1.split_once("</tr>").unwrap().0;
+    let positions = ["Held by", ">b7<", "Waiting", ">a1<", ">c3<"].map(|text| row.find(text).unwrap());
+    assert!(positions.is_sorted(), "{row}");
+    assert!(page(&site, "dc1/search?q=c3").await.contains(">c3</a>"));
+}
+
+#[tokio::test]
+async fn the_history_of_a_key_names_who_has_deleted_it() {
+    let site = Governed::start(Mode::Writes, false).await;
+    let form = async |who: &str, path: &str, fields: &str| {
+        let cookie = format!("spine-{}={who}", site.local.status().cluster_id);
+        assert_eq!(
+            send(&site, path, &[("cookie", &cookie)], Some(fields)).await.status(),
+            StatusCode::SEE_OTHER
+        );
+    };
+    for name in ["ada", "bob"] {
+        site.key_policy(name, NamePattern::Prefix("app/".into()), Access::Write).await;
+    }
+    site.link_token("ada").await;
+    form("ada", "dc1/kv/app/a/delete", &format!("index={}", put(&site, "app/a", "1").await)).await;
+    // This later request changes no key.
+    site.link_token("bob").await;
+    let cookie = format!("spine-{}=bob", site.local.status().cluster_id);
+    let page = text(send(&site, "dc1/kv/app/a/view", &[("cookie", &cookie)], None).await).await;
+    assert!(page.contains(r#"token ada</span> <span class="text">deleted the key"#), "{page}");
 }

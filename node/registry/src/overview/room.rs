@@ -39,7 +39,7 @@ pub(super) fn full_state(view: &View, registry: &dyn Registry) -> Option<Finding
 }
 
 /// Findings on the teams that the sender may know, the fullest first.
-pub(super) fn teams(view: &View, registry: &dyn Registry) -> Vec<Finding> {
+pub fn teams(view: &View, registry: &dyn Registry) -> Vec<Finding> {
     let may_ask = is_operator(view) || view.sender_name().is_some();
     let mut teams = may_ask.then(|| view.ask(&TeamUses).ok()).flatten().map_or_default(|answer| answer.value);
     teams.sort_by_key(|team| Reverse(percent(team)));

@@ -1,25 +1,21 @@
 //! Services whose callers reach no instance although failing checks aren't the whole cause: all instances are in
-//! maintenance, the config entries lead past the healthy ones, or proxies call a service without a healthy sidecar.
+//! maintenance or have no weight, the config entries lead past the healthy ones, or proxies call a service without a
+//! healthy sidecar. An outage is partial if only some shares of a split have no instance.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{collections::BTreeMap, fmt};
 
 use spine_core::{
-    CalledServices, ConfigEntriesOfKind, Endpoint, InstanceId, MeshEndpoints, OneConfigEntry,
-    ReadableCallers, RegisteredCallers, ServiceHealth, ServiceList, ServiceName, ServiceSummary, Severity,
-    Status,
+    Endpoint, InMaintenance, InstanceId, MeshEndpoints, OneConfigEntry, ReadableCallers, RegisteredCallers,
+    ServiceHealth, ServiceList, ServiceName, ServiceSummary, Status,
     mesh::SIDECAR_SUFFIX,
     stored::{ConfigKey, ConfigKind, DiscoveryChain},
 };
 
-use super::unrouted::{self, Arrival, DeadEnd, XdsClient, whole};
+use super::{
+    calls::{ConfiguredCalls, STEERING},
+    unrouted::{self, Arrival, DeadEnd, XdsClient, whole},
+};
 use crate::{View, shares, shell};
-
-/// Config entries that may lead a service's calls past some of its instances.
-const STEERING: [ConfigKind; 3] =
-    [ConfigKind::ServiceSplitter, ConfigKind::ServiceResolver, ConfigKind::ServiceRouter];
 
 /// Service that callers don't reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +26,8 @@ pub struct Outage {
     pub cause: String,
     /// Command that mends it, or that shows the cause where no single command does.
     pub remedy: String,
-    /// Number of the service's instances.
-    pub registered: usize,
+    /// True if the calls go to other instances than those that are meant.
+    pub is_partial: bool,
 }
 
 /// Outages of all services that the sender may read.
@@ -43,68 +39,83 @@ pub struct Outages {
     pub unexamined: usize,
 }
 
+impl Outage {
+    fn total(service: &ServiceName, cause: impl Into<String>, remedy: String) -> Self {
+        Self { service: service.clone(), cause: cause.into(), remedy, is_partial: false }
+    }
+}
+
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is down: {}; run: {}", self.service, self.cause, self.remedy)
     }
 }
 
-/// Examines the listed services and those that only proxies name, as long as their instances fit into `budget`.
-pub fn all(view: &View, datacenter: &str, list: &ServiceList, mut budget: usize) -> Outages {
+/// Examines the listed services and those that only callers name, as long as their instances fit into `budget`. The
+/// service `focus` is examined whatever its size.
+pub fn all(
+    view: &View,
+    datacenter: &str,
+    list: &ServiceList,
+    calls: &ConfiguredCalls,
+    focus: Option<&ServiceName>,
+    mut budget: usize,
+) -> Outages {
     let summaries: BTreeMap<_, _> = list.services.iter().map(|it| (it.name.folded(), it)).collect();
-    let entries = STEERING.iter().filter_map(|kind| view.ask(&ConfigEntriesOfKind(*kind)).ok());
-    let names =
-        entries.flat_map(|rows| rows.value).filter_map(|row| ServiceName::parse(&row.content.name).ok());
-    let steered: BTreeSet<_> = names.map(|name| name.folded()).collect();
-    let called = view.ask(&CalledServices).map_or_default(|answer| answer.value);
-    let serving = |it: &ServiceSummary| it.count(Status::Passing) + it.count(Status::Warning);
+    let mut drained = BTreeMap::<_, usize>::new();
+    for instance in view.ask(&InMaintenance).map_or_default(|answer| answer.value) {
+        *drained.entry(instance.service.name.folded()).or_default() += 1;
+    }
+    let has_weight = |it: &ServiceSummary| it.weights.values().any(|weight| *weight > 0);
     let has_healthy_sidecar = |name: &ServiceName| {
         let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();
-        sidecars.and_then(|name| summaries.get(&name)).is_some_and(|it| serving(it) > 0)
+        sidecars.and_then(|name| summaries.get(&name)).is_some_and(|it| has_weight(it))
     };
 
     let mut outages = Outages::default();
-    for name in summaries.keys().chain(called.keys().filter(|name| !summaries.contains_key(*name))) {
+    for name in summaries.keys().chain(calls.callers.keys().filter(|name| !summaries.contains_key(*name))) {
         let summary = summaries.get(name).copied();
+        let caller = calls.callers.get(name).and_then(|callers| callers.first());
         // Most services are judged by their summaries, without a read of their instances.
-        let may_be_down = steered.contains(name)
-            || summary.is_none_or(|it| match serving(it) {
-                0 => list.severity(it, None) == Some(Severity::Maintenance),
-                _ => !has_healthy_sidecar(name) && called.contains_key(name),
+        let may_be_down = calls.steered.contains(name)
+            || summary.is_none_or(|it| match it.count(Status::Critical) {
+                all if all == it.instances() => drained.get(name) >= Some(&all),
+                _ => !has_weight(it) || !has_healthy_sidecar(name) && caller.is_some(),
             });
         if !may_be_down {
             continue;
         }
-        let registered = summary.map_or(1, |it| serving(it) + it.count(Status::Critical));
-        let Some(left) = budget.checked_sub(registered) else {
+        let is_focus = focus.is_some_and(|focus| focus.folded() == *name);
+        let cost = if is_focus { 0 } else { summary.map_or(1, ServiceSummary::instances) };
+        let Some(left) = budget.checked_sub(cost) else {
             outages.unexamined += 1;
             continue;
         };
         budget = left;
-        let outage = of_service(view, datacenter, summary.map_or(name, |it| &it.name));
+        let outage = examine(view, datacenter, summary.map_or(name, |it| &it.name), caller);
         outages.found.extend(outage.map(|outage| (name.clone(), outage)));
     }
     outages
 }
 
-/// Outage of one service.
-pub fn of_service(view: &View, datacenter: &str, name: &ServiceName) -> Option<Outage> {
+/// Outage of one service. `caller` is one whose proxy or gateway asks for it.
+fn examine(
+    view: &View,
+    datacenter: &str,
+    name: &ServiceName,
+    caller: Option<&ServiceName>,
+) -> Option<Outage> {
     let instances = whole(view, &ServiceHealth(name.clone()))?;
-    drained(name, &instances).or_else(|| Callee::read(view, datacenter, name, instances)?.outage())
-}
-
-/// True if a service's split has ended with its versions, so that those that it doesn't name get the calls.
-pub fn has_successors(view: &View, datacenter: &str, name: &ServiceName) -> bool {
-    let callee =
-        whole(view, &ServiceHealth(name.clone())).and_then(|it| Callee::read(view, datacenter, name, it));
-    callee.is_some_and(|callee| matches!(callee.arrival, Arrival::Successors))
+    drained(name, &instances)
+        .or_else(|| weightless(name, &instances))
+        .or_else(|| Callee::read(view, datacenter, name, instances, caller)?.outage())
 }
 
 /// Warning for a write after which the config entries of a service lead to no instance. A large service gets none,
 /// because each of its registrations would read all others.
 pub fn warning_after_write(view: &View, datacenter: &str, name: &ServiceName) -> Option<String> {
     let is_examined = is_steered(view, name) && !view.is_large(&MeshEndpoints(name.clone()));
-    let outage = is_examined.then(|| of_service(view, datacenter, name))??;
+    let outage = is_examined.then(|| examine(view, datacenter, name, None))?.filter(|it| !it.is_partial)?;
     // Headers carry only ASCII.
     let ascii = |c: char| if c.is_ascii() && !c.is_ascii_control() { c } else { '?' };
     Some(outage.to_string().chars().map(ascii).collect())
@@ -129,12 +140,22 @@ fn drained(name: &ServiceName, instances: &[Endpoint]) -> Option<Outage> {
     let mut remedies =
         instances.iter().map(|row| end_of_maintenance(row).filter(|_| row.instance.details.proxy.is_none()));
     let remedy = remedies.next()??;
-    remedies.all(|it| it.is_some()).then(|| Outage {
-        service: name.clone(),
-        cause: "all its instances are in maintenance".to_owned(),
-        remedy,
-        registered: instances.len(),
-    })
+    remedies
+        .all(|it| it.is_some())
+        .then(|| Outage::total(name, "all its instances are in maintenance", remedy))
+}
+
+fn weightless(name: &ServiceName, instances: &[Endpoint]) -> Option<Outage> {
+    let running = instances
+        .iter()
+        .find(|row| row.status() != Status::Critical && row.instance.details.proxy.is_none())?;
+    let options = [("node", running.node.name.as_str()), ("weight", "1")];
+    let remedy = match running.status() {
+        Status::Passing => shell::spine("service update", &[running.instance.service.id.as_str()], &options),
+        Status::Warning | Status::Critical => shell::spine("service list", &[name.as_str()], &[]),
+    };
+    let cause = "its instances that aren't critical have the weight 0";
+    (!instances.iter().any(is_healthy)).then(|| Outage::total(name, cause, remedy))
 }
 
 /// Command that ends the maintenance of an instance or of its node, if there is one.
@@ -145,11 +166,13 @@ fn end_of_maintenance(row: &Endpoint) -> Option<String> {
     Some(shell::spine("maint delete", id.as_slice(), &[("node", check.node.as_str())]))
 }
 
-/// Service that xDS clients call.
+/// Service that xDS clients call, or that has config entries for them.
 struct Callee<'a> {
     name: &'a ServiceName,
     client: XdsClient,
-    /// One of the services whose proxies call it.
+    /// False if nothing shows that such clients call it.
+    is_called: bool,
+    /// One of the services whose proxies call it, or a gateway.
     caller: Option<ServiceName>,
     chain: DiscoveryChain,
     instances: Vec<Endpoint>,
@@ -159,25 +182,44 @@ struct Callee<'a> {
 }
 
 impl<'a> Callee<'a> {
-    /// `None` if nothing shows that such clients call it: a split may be written before its service exists.
-    fn read(view: &View, datacenter: &str, name: &'a ServiceName, instances: Vec<Endpoint>) -> Option<Self> {
+    /// `None` if nobody calls it and no config entry steers its instances: a split may be written before they exist.
+    fn read(
+        view: &View,
+        datacenter: &str,
+        name: &'a ServiceName,
+        instances: Vec<Endpoint>,
+        caller: Option<&ServiceName>,
+    ) -> Option<Self> {
         let chain = shares::chain(view, datacenter, name)?;
         let sidecars = XdsClient::Envoy.rows(view, name.clone())?;
         let is_steered = is_steered(view, name);
-        let caller = caller_of(view, name);
+        let caller = caller.cloned().or_else(|| caller_of(view, name));
         let (client, called) = if caller.is_some() || is_steered && !sidecars.is_empty() {
             (XdsClient::Envoy, sidecars)
-        } else if is_steered && &*chain.protocol == "grpc" && !instances.is_empty() {
+        } else if is_steered && !instances.is_empty() {
             (XdsClient::Grpc, instances.clone())
         } else {
             return None;
         };
+        let is_called = client == XdsClient::Envoy || &*chain.protocol == "grpc";
         let arrival = unrouted::follow(view, datacenter, &chain, client)?;
-        Some(Self { name, client, caller, chain, instances, called, arrival })
+        Some(Self { name, client, is_called, caller, chain, instances, called, arrival })
     }
 
     fn outage(&self) -> Option<Outage> {
-        let Arrival::Nowhere(end) = &self.arrival else { return None };
+        let end = match &self.arrival {
+            Arrival::AsConfigured => return None,
+            Arrival::OtherShares(end) => {
+                return Some(self.partial(end, "; the other shares get those calls"));
+            }
+            Arrival::Successors(end) => {
+                return Some(self.partial(end, "; the versions that its split doesn't name get the calls"));
+            }
+            Arrival::Nowhere(end) if !self.is_called => {
+                return self.called.iter().any(is_healthy).then(|| self.partial(end, ""));
+            }
+            Arrival::Nowhere(end) => end,
+        };
         let is_misled = self.called.iter().any(is_healthy) || !self.called.is_empty() && !end.has_registered;
         if is_misled || !self.is_target_of(end) {
             Some(self.misled(end))
@@ -195,7 +237,16 @@ impl<'a> Callee<'a> {
     }
 
     fn down(&self, cause: String, remedy: String) -> Outage {
-        Outage { service: self.name.clone(), cause, remedy, registered: self.instances.len() }
+        Outage::total(self.name, cause, remedy)
+    }
+
+    /// Outage of some shares of its traffic.
+    fn partial(&self, end: &DeadEnd, effect: &str) -> Outage {
+        let name = self.name.as_str();
+        let targets: Vec<_> = end.targets.iter().map(|to| shares::target_name(name, to)).collect();
+        let cause =
+            format!("a share of its traffic has no healthy instance: {}{effect}", targets.join(" and "));
+        Outage { is_partial: true, ..self.down(cause, shell::spine("split", &[name], &[])) }
     }
 
     /// Outage of a service with a healthy instance and no healthy sidecar. `None` if failing checks tell it already.
@@ -214,7 +265,13 @@ impl<'a> Callee<'a> {
     /// Outage of a service whose calls go where nothing serves them.
     fn misled(&self, end: &DeadEnd) -> Outage {
         let (name, kind) = (self.name.as_str(), end.kind.as_str());
-        let version = |row: &Endpoint| row.instance.service.meta.get("version").cloned();
+        let is_split = end.kind == ConfigKind::ServiceSplitter;
+        let version = |row: &Endpoint| {
+            let service = &row.instance.service;
+            // A split takes a tag for a version too.
+            let tagged = || service.tags.iter().find(|tag| is_split && looks_like_version(tag));
+            service.meta.get("version").or_else(tagged).cloned()
+        };
         // A version that the chain names without giving it calls may be one that was rolled back.
         let is_named = |row: &&Endpoint| {
             let version = version(row);
@@ -235,7 +292,6 @@ impl<'a> Callee<'a> {
         } else {
             ""
         };
-        let is_split = end.kind == ConfigKind::ServiceSplitter;
         let entry = if is_split { "split" } else { kind.trim_start_matches("service-") };
         let targets: Vec<_> = end.targets.iter().map(|to| shares::target_name(name, to)).collect();
         let cause = format!("its {entry} sends {calls} to {}, and {lack}{caution}", targets.join(" and "));
@@ -254,4 +310,9 @@ impl<'a> Callee<'a> {
 
 fn is_healthy(row: &Endpoint) -> bool {
     row.weight() > 0
+}
+
+/// True for a tag such as `v2` or `1.4`.
+fn looks_like_version(tag: &str) -> bool {
+    tag.strip_prefix('v').unwrap_or(tag).starts_with(|first: char| first.is_ascii_digit())
 }

@@ -24,8 +24,10 @@ pub(super) enum XdsClient {
 pub(super) enum Arrival {
     /// The instances that the config entries name, or their failover.
     AsConfigured,
-    /// The versions that the split doesn't name.
-    Successors,
+    /// The other shares of a split, because these have no healthy instance.
+    OtherShares(DeadEnd),
+    /// The versions that the split doesn't name, because its shares have no instance.
+    Successors(DeadEnd),
     /// No instance.
     Nowhere(DeadEnd),
 }
@@ -106,12 +108,14 @@ fn arrival(calls: Calls<'_>, node: &str) -> Option<Arrival> {
                 shares.insert(&split.next, (resolver, calls.select(resolver)));
             }
             let successors = calls.successors(service, splits);
-            Some(match Division::of(splits, |split| &shares[&split.next].1, successors.as_ref()) {
-                Division::Shares => Arrival::AsConfigured,
-                Division::Successors => Arrival::Successors,
-                Division::Nobody => {
-                    Arrival::Nowhere(DeadEnd::of(calls, ConfigKind::ServiceSplitter, shares.into_values()))
-                }
+            let division = Division::of(splits, |split| &shares[&split.next].1, successors.as_ref());
+            let unserved = shares.into_values().filter(|(_, selection)| selection.groups.is_empty());
+            let end = DeadEnd::of(calls, ConfigKind::ServiceSplitter, unserved);
+            Some(match division {
+                Division::Shares if end.targets.is_empty() => Arrival::AsConfigured,
+                Division::Shares => Arrival::OtherShares(end),
+                Division::Successors => Arrival::Successors(end),
+                Division::Nobody => Arrival::Nowhere(end),
             })
         }
         ChainNode::Resolver(resolver) => {

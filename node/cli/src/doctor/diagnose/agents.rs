@@ -26,7 +26,7 @@ pub(super) fn silent_hosts(facts: &ClusterFacts) -> Vec<Finding> {
             "silent, so their instances count as critical: {}",
             some_of(&upkeep.silent_hosts, upkeep.silent_hosts_count)
         ),
-        "start the agents of these hosts, or check their network; deregister the node of a host that is gone",
+        "start the agents of these hosts, or check their network; retire a host that is gone with spine nodes remove NAME",
     )]
 }
 

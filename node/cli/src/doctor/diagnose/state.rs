@@ -76,7 +76,7 @@ pub(super) fn digests(facts: &ClusterFacts) -> Vec<Finding> {
         }
     }
     let mut findings = facts.conclude(findings, CHECK, || format!("{} states compared", compared.len()));
-    findings.retain(|finding| finding.result != Verdict::Ok || !compared.is_empty());
+    findings.retain(|finding| Verdict::of(finding) != Verdict::Ok || !compared.is_empty());
     findings
 }
 
@@ -116,24 +116,21 @@ pub(super) fn mass_failure(facts: &ClusterFacts) -> Vec<Finding> {
     }
 }
 
-/// Warns of each service whose callers reach no instance.
+/// Warns of each service that is down, and of the other problems of services that no check shows.
 pub(super) fn outages(facts: &ClusterFacts) -> Vec<Finding> {
     const CHECK: &str = "callers";
     let overview = match &facts.outages {
         Ok(overview) => overview,
         Err(obstacle) => return super::not_answered(CHECK, obstacle),
     };
-    let finding = |it: &v1::FailingSubject| match (&it.service, &it.remedy) {
-        (service, remedy) if !remedy.is_empty() => {
-            Some(Finding::warn(CHECK, "", format!("{service} is down: {}", it.output), remedy.as_str()))
-        }
-        (service, _) if !service.is_empty() && it.state == "down" => Some(Finding::warn(
-            CHECK,
-            "",
-            format!("{service} is down: its checks fail"),
-            shell::spine("service list", &[service], &[]),
-        )),
-        _ => None,
+    let finding = |v1::FailingSubject { service, state, output, remedy, .. }: &v1::FailingSubject| {
+        let (cause, remedy) = match remedy.as_str() {
+            _ if service.is_empty() => return None,
+            "" if state != "down" => return None,
+            "" => ("its checks fail", shell::spine("overview", &[service], &[])),
+            _ => (output.as_str(), remedy.clone()),
+        };
+        Some(Finding::warn(CHECK, "", format!("{service} is {state}: {cause}"), remedy))
     };
     let mut findings: Vec<_> = overview.failures.iter().filter_map(finding).collect();
     // The worst come first, so more can be down only if the last one is.
@@ -146,7 +143,7 @@ pub(super) fn outages(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Shows what the servers' overviews call unfinished. None of it makes the command fail.
 pub(super) fn unfinished(facts: &ClusterFacts) -> Vec<Finding> {
-    const CHECKS: [&str; 3] = ["dry run", "rollout", "login"];
+    const CHECKS: [&str; 4] = ["dry run", "rollout", "login", "team"];
     // Each server reports the same state.
     let all = facts.reached().flat_map(|(_, reached)| &reached.answer.findings);
     let distinct: BTreeMap<_, _> = all.map(|it| ((&it.subject, &it.text), it)).collect();

@@ -139,12 +139,12 @@ fn problems_after(change: impl FnOnce(&mut ServerFacts)) -> Vec<(&'static str, S
 fn problems(facts: &ClusterFacts) -> Vec<(&'static str, String, Verdict)> {
     let findings = diagnose(facts);
     for finding in &findings {
-        let needs_remedy = finding.result >= Warn;
-        assert!(finding.result == Unknown || needs_remedy != finding.remedy.is_empty(), "{finding:?}");
-        assert!(!finding.measured.is_empty(), "{finding:?}");
+        let needs_remedy = Verdict::of(finding) >= Warn;
+        assert!(Verdict::of(finding) == Unknown || needs_remedy != finding.remedy.is_empty(), "{finding:?}");
+        assert!(!finding.text.is_empty(), "{finding:?}");
     }
     let problems = findings.into_iter().filter(|finding| !finding.remedy.is_empty());
-    problems.map(|finding| (finding.check, finding.server, finding.result)).collect()
+    problems.map(|finding| (finding.subject, finding.server.clone(), Verdict::of(&finding))).collect()
 }
 
 fn answer(change: impl FnOnce(&mut v1::DiagnoseResponse)) -> impl FnOnce(&mut ServerFacts) {
@@ -166,9 +166,9 @@ fn all(check: &'static str, result: Verdict) -> (&'static str, String, Verdict) 
 #[test]
 fn a_healthy_cluster_has_one_finding_per_check() {
     let findings = diagnose(&three());
-    let checks: BTreeSet<_> = findings.iter().map(|finding| finding.check).collect();
+    let checks: BTreeSet<_> = findings.iter().map(|finding| finding.subject).collect();
     assert_eq!((checks.len(), findings.len()), (22, 22), "{findings:#?}");
-    assert!(findings.iter().all(|finding| finding.result == Healthy), "{findings:#?}");
+    assert!(findings.iter().all(|finding| Verdict::of(finding) == Healthy), "{findings:#?}");
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn corrections_that_wait_for_an_upgrade_are_a_warning_with_the_next_step() {
         answer(|answer| answer.rules_known = known)(&mut facts.servers[1]);
         assert_eq!(problems(&facts), [all("rules", Warn)]);
         let finding = &feature_level::corrections(&facts)[0];
-        assert!(finding.measured.contains("--keep-discovery shows no intentions"), "{finding:?}");
+        assert!(finding.text.contains("--keep-discovery shows no intentions"), "{finding:?}");
         assert!(finding.remedy.starts_with(advice), "{finding:?}");
     }
 }
@@ -194,7 +194,7 @@ fn an_auth_method_for_any_audience_is_named_once() {
         answer(|answer| answer.methods_for_any_audience = vec!["ci".to_owned()])(server);
     }
     assert_eq!(problems(&facts), [all("login", Warn)]);
-    assert!(login::audiences(&facts)[0].measured.contains("\"ci\""));
+    assert!(login::audiences(&facts)[0].text.contains("\"ci\""));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn a_server_that_only_this_machine_cannot_ask_fails_nothing() {
 #[test]
 fn nothing_is_ok_that_was_not_measured() {
     let passed = |facts: &ClusterFacts| -> Vec<_> {
-        diagnose(facts).into_iter().filter(|it| it.result == Healthy).map(|it| it.check).collect()
+        diagnose(facts).into_iter().filter(|it| Verdict::of(it) == Healthy).map(|it| it.subject).collect()
     };
     let mut facts = three();
     hide(&mut facts.servers[1], Cause::Closed);
@@ -239,7 +239,7 @@ fn nothing_is_ok_that_was_not_measured() {
     facts.servers.iter_mut().for_each(|server| hide(server, Cause::Closed));
     facts.ca = Err(Obstacle::new(Cause::Credential, "no credential"));
     assert_eq!(passed(&facts), ["members", "quorum"]);
-    assert!(diagnose(&facts).iter().all(|finding| finding.result != Fail));
+    assert!(diagnose(&facts).iter().all(|finding| Verdict::of(finding) != Fail));
 
     let mut facts = three();
     facts.servers[1..].iter_mut().for_each(|server| answer(|answer| answer.marks.clear())(server));
@@ -252,14 +252,17 @@ fn a_removed_member_fails_nothing_while_the_others_still_ask_it() {
     facts.servers.pop();
     answer(|answer| answer.peers[1].failure = "refused".to_owned())(&mut facts.servers[0]);
     let findings = diagnose(&facts);
-    assert!(findings.iter().all(|it| it.result != Fail && !it.remedy.starts_with("start")), "{findings:#?}");
+    assert!(
+        findings.iter().all(|it| Verdict::of(it) != Fail && !it.remedy.starts_with("start")),
+        "{findings:#?}"
+    );
 }
 
 #[test]
 fn a_recovery_is_advised_only_if_too_few_servers_run_and_they_know_no_leader() {
     let verdict = |facts: &ClusterFacts| {
         let advises = diagnose(facts).iter().any(|finding| finding.remedy.contains("spine recover"));
-        (members::quorum(facts)[0].result, advises)
+        (Verdict::of(&members::quorum(facts)[0]), advises)
     };
     let mut facts = ClusterFacts { has_quorum: false, ..three() };
     assert_eq!(verdict(&facts), (Unknown, false), "the leader was slow");
@@ -283,7 +286,7 @@ fn frequent_elections_are_reported_with_the_round_trip_and_the_pause() {
             answer.peers[0].round_trip_us = 410_000;
         })(&mut facts.servers[1]);
         let finding = members::leader(&facts).remove(0);
-        (finding.result == Warn).then_some(finding.measured)
+        (Verdict::of(&finding) == Warn).then_some(finding.text)
     };
     assert_eq!(measured(4), None);
     assert_eq!(
@@ -328,7 +331,7 @@ fn the_backups_of_the_leader_count() {
         let mut facts = three();
         let backups = v1::BackupSchedule { every_ms: DAY_MS, age_ms, failing, index: 0 };
         upkeep(|upkeep| upkeep.backups = Some(backups))(&mut facts.servers[0]);
-        backups::schedule(&facts)[0].result
+        Verdict::of(&backups::schedule(&facts)[0])
     };
     assert_eq!(of_leader(Some(2 * DAY_MS), false), Healthy);
     assert_eq!(of_leader(Some(2 * DAY_MS + 1), false), Warn);
@@ -343,8 +346,7 @@ fn backups_in_the_data_directories_are_not_enough() {
     for server in &mut facts.servers {
         upkeep(|upkeep| upkeep.local_backups = upkeep.backups.take())(server);
     }
-    let results =
-        |facts: &_| backups::schedule(facts).iter().map(|finding| finding.result).collect::<Vec<_>>();
+    let results = |facts: &_| backups::schedule(facts).iter().map(Verdict::of).collect::<Vec<_>>();
     assert_eq!(results(&facts), [Warn]);
     upkeep(|upkeep| upkeep.local_backups.as_mut().unwrap().failing = true)(&mut facts.servers[2]);
     assert_eq!(results(&facts), [Warn, Warn]);
@@ -412,7 +414,7 @@ fn of(count: u64) -> ClusterFacts {
 
 /// Measured values of the quorum check.
 fn quorum_of(facts: &ClusterFacts) -> Vec<String> {
-    members::quorum(facts).into_iter().map(|finding| finding.measured).collect()
+    members::quorum(facts).into_iter().map(|finding| finding.text).collect()
 }
 
 #[test]
@@ -590,7 +592,7 @@ fn a_loopback_address_is_named_whatever_answers_there() {
         server.member.grpc_address = "127.0.0.1:8502".to_owned();
         server.ports[0].address = "127.0.0.1:8502".to_owned();
         assert_eq!(problems(&facts), one("ports", Warn), "{cause:?}");
-        assert!(network::ports(&facts)[0].measured.contains("loopback"), "{cause:?}");
+        assert!(network::ports(&facts)[0].text.contains("loopback"), "{cause:?}");
     }
 }
 
@@ -622,8 +624,8 @@ fn plain_text_between_servers_is_a_warning() {
         answer.peer_tls = v1::PeerTls::Optional.into();
         answer.plain_peers = vec!["n3 at 10.0.0.3:8300: it has not announced TLS".to_owned()];
     })(&mut facts.servers[0]);
-    let finding = diagnose(&facts).into_iter().find(|finding| finding.check == CHECK).unwrap();
-    assert!(finding.measured.contains("n3 at 10.0.0.3:8300"), "{finding:?}");
+    let finding = diagnose(&facts).into_iter().find(|finding| finding.subject == CHECK).unwrap();
+    assert!(finding.text.contains("n3 at 10.0.0.3:8300"), "{finding:?}");
 }
 
 #[test]
@@ -648,8 +650,7 @@ fn problems_of_hosts_are_shown() {
         problems(&facts),
         [("host agents", String::new(), Warn), ("host agents", String::new(), Warn)]
     );
-    let measured: Vec<_> =
-        agents::host_problems(&facts).into_iter().map(|finding| finding.measured).collect();
+    let measured: Vec<_> = agents::host_problems(&facts).into_iter().map(|finding| finding.text).collect();
     assert_eq!(measured, ["web7: web is refused", "2 more problems"]);
 }
 
@@ -660,7 +661,7 @@ fn an_overload_is_shown_for_ten_minutes() {
         server.answer.as_mut().unwrap().answer.host_overload_ms = ago;
     }
     let [finding] = &agents::overload(&facts)[..] else { panic!("one server is overloaded") };
-    assert!(finding.measured.contains("last 4 s ago; leases of hosts are extended"), "{}", finding.measured);
+    assert!(finding.text.contains("last 4 s ago; leases of hosts are extended"), "{}", finding.text);
 }
 
 #[test]

@@ -103,7 +103,7 @@ async fn history_of(served: &TestServer, service: &str, token: &str) -> Result<V
 }
 
 async fn overview_for(served: &TestServer, token: &str) -> Result<v1::GetOverviewResponse, Status> {
-    let request = with_token(v1::GetOverviewRequest {}, token);
+    let request = with_token(v1::GetOverviewRequest::default(), token);
     Ok(OverviewClient::new(served.channel.clone()).get_overview(request).await?.into_inner())
 }
 
@@ -273,7 +273,10 @@ async fn records_and_events_read_as_sentences() {
     served.catalog().register(with_token(photo("a1", "v1", 1), "admin")).await.unwrap();
     served.kv().put(with_token(put("app/size", "1"), "admin")).await.unwrap();
     let view = view(&served);
-    let expected = ["deploy-bot registered a1 of photo on n1", "Spine set the config of access control"];
+    let expected = [
+        "deploy-bot registered a1 of photo on n1",
+        "Spine set the config of access control (adds mode writes) (removes mode open)",
+    ];
     let records = view.ask(&NewestAuditRecords { before: None }).unwrap().value.rows;
     let told: Vec<_> =
         records.iter().map(|record| history::of_record(&view, record).sentence.to_string()).collect();
@@ -403,4 +406,24 @@ async fn the_busiest_clients_are_named_only_to_those_who_may_read_the_audit_trai
         );
         assert_eq!(busiest("reader").await, "unknown without the right to read governance");
     }
+}
+
+#[tokio::test]
+async fn the_problems_beyond_the_bound_are_counted_and_one_service_has_its_own() {
+    let served = governed(Mode::Open).await;
+    for number in 0..=spine_native::limits::FAILURES_LISTED_MAX {
+        register_and_fail(&served, &format!("s{number}")).await;
+    }
+    let ask = async |service: &str| {
+        let request = v1::GetOverviewRequest { service: service.into() };
+        OverviewClient::new(served.channel.clone()).get_overview(request).await.unwrap().into_inner()
+    };
+    let all = ask("").await;
+    assert_eq!((all.failures.len(), all.more_failures), (spine_native::limits::FAILURES_LISTED_MAX, 1));
+
+    let oldest = ask("s0").await;
+    let findings: Vec<_> = oldest.findings.iter().map(|it| format!("{}: {}", it.subject, it.text)).collect();
+    assert_eq!(findings, ["service: down", "instances: 1 critical"]);
+    assert_eq!(oldest.failures.iter().map(|it| &it.output).collect::<Vec<_>>(), ["disk full"]);
+    assert!(ask("misspelt").await.findings.is_empty());
 }

@@ -3,8 +3,13 @@
 
 (() => {
   const RETRY_MS = 2000;
-  /** Silence after which the connection counts as lost. The server sends an event at least every 5 s. */
-  const SILENCE_MS = 12000;
+  /** Silence after which the connection counts as lost. The server sends an event every second. */
+  const SILENCE_MS = 2500;
+  const LOAD_MS = 12000;
+  /** Time for which a second click on a form's button is taken for a double click. */
+  const DOUBLE_CLICK_MS = 3000;
+  /** Pause in typing after which a draft is kept. Safari limits how often that may happen. */
+  const DRAFT_MS = 400;
   /** Age at which a page is loaded again without a change, so that times such as "4 min ago" stay true. */
   const AGE_MS = 30000;
   const content = document.getElementById("content");
@@ -17,6 +22,31 @@
     event.preventDefault();
     document.getElementById("search")?.focus();
   });
+
+  // A draft stays in the tab's history together with the index that it is based on. So after Back or a reload, Save
+  // is a conflict if somebody else has saved meanwhile.
+  // The login form stands at the address of the page that needs it, and must leave that page's draft alone.
+  const form = document.querySelector("body:not(.login) form.change");
+  if (form) {
+    const fields = [...form.elements].filter((field) => field.name && field.type !== "password");
+    for (const field of fields) field.value = history.state?.[field.name] ?? field.value;
+    const keep = () => history.replaceState(Object.fromEntries(fields.map(({ name, value }) => [name, value])), "");
+    let typing;
+    form.addEventListener("change", keep);
+    form.addEventListener("input", () => {
+      clearTimeout(typing);
+      typing = setTimeout(keep, DRAFT_MS);
+    });
+    let sent = -Infinity;
+    form.addEventListener("submit", (event) => {
+      clearTimeout(typing);
+      if (event.timeStamp - sent < DOUBLE_CLICK_MS) event.preventDefault();
+      else sent = event.timeStamp;
+    });
+    addEventListener("pageshow", () => {
+      sent = -Infinity;
+    });
+  }
   if (!content.dataset.section) return;
 
   let source;
@@ -43,7 +73,7 @@
   };
 
   const load = async () => {
-    const answer = await fetch(location.href, { signal: AbortSignal.timeout(SILENCE_MS) });
+    const answer = await fetch(location.href, { signal: AbortSignal.timeout(LOAD_MS) });
     const page = new DOMParser().parseFromString(await answer.text(), "text/html");
     // The login form has another frame.
     if (page.body.classList.contains("login")) return location.reload();
@@ -53,7 +83,8 @@
     const opened = new Set(rows(content).filter((row) => row.open).map((row) => row.dataset.key));
     for (const row of rows(fresh)) row.open = opened.has(row.dataset.key);
     update(content, fresh);
-    update(document.getElementById("actions"), page.getElementById("actions"));
+    // Behind `spine ui` another server may have answered.
+    for (const part of ["#actions", ".place"]) update(document.querySelector(part), page.querySelector(part));
     loaded = Date.now();
     // The row with the focus may have moved.
     const target = (element) => element.href ?? element.parentElement?.dataset.key;
@@ -98,6 +129,7 @@
     source.addEventListener("changed", refresh);
     source.addEventListener("alive", () => Date.now() - loaded > AGE_MS && refresh());
     source.addEventListener("error", lose);
+    after(SILENCE_MS, lose);
     for (const name of ["open", "changed", "alive"]) source.addEventListener(name, () => after(SILENCE_MS, lose));
   };
 

@@ -1,12 +1,17 @@
 //! Page of authorities, grants and tokens. It shows no secrets, because the cluster stores none.
 
+use std::sync::Arc;
+
 use spine_core::{
     GovernanceStatus, GovernanceTables, Status, TokenWithLinks, WallTime,
-    access::{ANONYMOUS, BUILTIN_POLICIES, Governance, Mode},
+    access::{ANONYMOUS, Access, BUILTIN_POLICIES, Governance, GovernanceRow, Mode, Need, Resource, Token},
 };
 use spine_registry::Error;
 
-use super::{PageResult, parts::first_tags};
+use super::{
+    PageResult,
+    parts::{Search, first_tags},
+};
 use crate::{
     page::{Page, Piece, cells, code, quiet, text, time},
     repair::{Repair, known_grants},
@@ -15,6 +20,7 @@ use crate::{
 
 pub(super) fn overview(visit: &Visit) -> PageResult {
     let mut page = Page::new("Access control");
+    let search = Search::on(&mut page, visit, "Token: description or accessor ID");
     let settings = visit.ask(&GovernanceStatus)?.settings;
     let meaning = match settings.mode {
         Mode::Open => "everybody who reaches a port may do everything",
@@ -26,9 +32,11 @@ pub(super) fn overview(visit: &Visit) -> PageResult {
     page.paragraph(text(format!("Mode {}: {meaning}.", settings.mode_words())));
     match visit.ask(&GovernanceTables) {
         Ok(tables) => {
-            add_authorities(&mut page, visit, &tables);
-            add_grants(&mut page, visit, &tables)?;
-            add_tokens(&mut page, visit, &tables);
+            if search.words().next().is_none() {
+                add_authorities(&mut page, visit, &tables);
+                add_grants(&mut page, visit, &tables)?;
+            }
+            add_tokens(&mut page, visit, &tables, &found(&tables, &search));
             Ok(page)
         }
         Err(error) => Ok(page.with_error(&error)),
@@ -84,14 +92,30 @@ fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance) -> Result<(),
     Ok(())
 }
 
-fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
-    let tokens: Vec<_> = tables.tokens().iter().map(|(_, row)| row).collect();
+/// Adds the tokens that a search finds, if there are any.
+pub(super) fn add_found(page: &mut Page, visit: &Visit, search: &Search) {
+    // Each refused query is counted and logged.
+    let may_read = visit.view.is_member()
+        || visit.view.allows_protected(&Need::unnamed(Access::Read, Resource::Governance));
+    let Some(Ok(tables)) = may_read.then(|| visit.ask(&GovernanceTables)) else { return };
+    let tokens = found(&tables, search);
+    if !tokens.is_empty() {
+        add_tokens(page, visit, &tables, &tokens);
+    }
+}
+
+fn found<'a>(tables: &'a Governance, search: &Search) -> Vec<&'a Arc<GovernanceRow<Token>>> {
+    let rows = tables.tokens().iter().map(|(_, row)| row);
+    rows.filter(|row| search.finds([&*row.content.description, &*row.content.accessor])).collect()
+}
+
+fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance, tokens: &[&Arc<GovernanceRow<Token>>]) {
     page.heading("Tokens");
     page.table(
         visit,
         "tokens",
         ["State", "Description", "Accessor ID", "Expires", "Rights from"],
-        &tokens,
+        tokens,
         |row| {
             let token = &row.content;
             let links = &row.content.links;
@@ -125,7 +149,7 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
 }
 
 /// True if an authority is revoked, or one above it.
-fn is_revoked(tables: &Governance, authority: &std::sync::Arc<str>) -> bool {
+fn is_revoked(tables: &Governance, authority: &Arc<str>) -> bool {
     tables.authority_chain(authority).iter().any(|row| row.content.is_revoked)
 }
 

@@ -84,7 +84,10 @@ pub(super) fn question(visit: &Visit) -> Page {
             "credential",
             "Token, grant or accessor ID; empty for anonymous clients",
             Input::Typed("password"),
-            "",
+            // A page never holds a secret. An accessor ID is none.
+            Some(visit.field("credential").trim())
+                .filter(|text| is_accessor(visit, text))
+                .unwrap_or_default(),
         ),
         Field::new(
             "access",
@@ -116,12 +119,27 @@ pub(crate) fn decision(visit: &Visit) -> Page {
         if decision.allowed { (Status::Passing, "allowed") } else { (Status::Critical, "refused") };
     let mut page = question(visit);
     page.facts([
+        ("Credential", text(holder(visit, credential)).into()),
         ("Request", code(need).into()),
         ("Decision", Piece::Health(status, word.into()).into()),
         ("Reason", decision.reason.row().map(|row| text(row.meaning)).into()),
         ("Deciding rule", decision.rule.map(code).into()),
     ]);
     page
+}
+
+/// Holder of a typed credential, for an answer that must not be taken for that of another one.
+fn holder(visit: &Visit, credential: &str) -> String {
+    match visit.view_of(credential).sender_name() {
+        _ if credential.is_empty() => "none: an anonymous client".to_owned(),
+        _ if is_accessor(visit, credential) => format!("the token {credential}"),
+        name => name.unwrap_or_else(|| "invalid".to_owned()),
+    }
+}
+
+fn is_accessor(visit: &Visit, text: &str) -> bool {
+    let tables = (!text.is_empty()).then(|| visit.ask(&GovernanceTables).ok()).flatten();
+    tables.is_some_and(|tables| tables.tokens().get(&text.into()).is_some())
 }
 
 /// Decision for the token with this accessor ID. `None` if there is none, or the visitor may not read the

@@ -1,27 +1,28 @@
 //! Rows of instances, and the page of one instance.
 
-use std::{cmp::Reverse, collections::BTreeMap, slice};
+use std::{cmp::Reverse, slice};
 
 use spine_core::{
-    Check, Endpoint, InstanceHealth, InstanceKey, MeshEndpoints, ServiceName, Status,
+    Check, Command, Deregister, Endpoint, Index, InstanceHealth, InstanceKey, MeshEndpoints, Scope,
+    ServiceName, Target,
     access::{Access, Need, Resource},
 };
-use spine_registry::history;
+use spine_registry::{effects, history, status::InstanceWithSidecar};
 
 use super::{
-    PageResult,
+    PageResult, changes,
     parts::{
         self, Search, address, below, excerpt, first_tags, instance_link, missing, node_link, pairs,
         service_link,
     },
-    targets::Stays,
     topology::may_read_service,
 };
 use crate::{
-    condition::Condition,
+    condition::{Condition, mark},
+    limits,
     page::{
         Block, FoldedRow, Form, Line, Page, Piece, button, cells, code, filled, health, lasting, output,
-        quiet, strong, tag, text,
+        quiet, strong, tag, text, time,
     },
     path::PagePath,
     repair::{self, Drained, Repair},
@@ -31,63 +32,6 @@ use crate::{
 /// Checks, tags or pairs of metadata that an opened row shows. The instance's page has all.
 const DETAILS_SHOWN: usize = 12;
 
-/// Instance with the sidecar through which the mesh reaches it.
-pub(crate) struct InstanceWithSidecar<'a> {
-    pub(crate) endpoint: &'a Endpoint,
-    pub(super) sidecar: Option<&'a Endpoint>,
-}
-
-impl<'a> InstanceWithSidecar<'a> {
-    /// Joins each instance of a service with the proxy that names it.
-    pub(super) fn all(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
-        let by_instance = |sidecar: &'a Endpoint| {
-            Some(((&sidecar.node.name, &*sidecar.instance.details.proxy.as_ref()?.destination_id), sidecar))
-        };
-        let sidecars: BTreeMap<_, _> = proxies.iter().filter_map(by_instance).collect();
-        let joined = |endpoint: &'a Endpoint| Self {
-            endpoint,
-            sidecar: sidecars.get(&(&endpoint.node.name, endpoint.instance.service.id.as_str())).copied(),
-        };
-        endpoints.iter().map(joined).collect()
-    }
-
-    /// Like [`all`](Self::all), but a service without instances has its proxies: a proxy need not name an instance.
-    pub(crate) fn or_proxies(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
-        Self::all(if endpoints.is_empty() { proxies } else { endpoints }, proxies)
-    }
-
-    /// True if both stay.
-    pub(crate) fn stays(&self, stays: Stays<'_>) -> bool {
-        stays(self.endpoint) && self.sidecar.is_none_or(stays)
-    }
-
-    pub(crate) fn status(&self) -> Status {
-        self.endpoint.status().max(self.sidecar.map_or(Status::Passing, Endpoint::status))
-    }
-
-    /// Condition of the instance, or of its sidecar if that is worse.
-    pub(super) fn condition(&self, visit: &Visit) -> Condition {
-        match visit.condition(self.endpoint) {
-            Condition::Maintenance => Condition::Maintenance,
-            own => own.max(self.sidecar.map_or(Condition::Passing, |sidecar| visit.condition(sidecar))),
-        }
-    }
-
-    /// Checks of both, the worst first.
-    pub(super) fn checks(&self) -> Vec<&Check> {
-        // Both have the checks of their node.
-        let of_sidecar = self
-            .sidecar
-            .iter()
-            .flat_map(|sidecar| &sidecar.checks)
-            .filter(|check| check.definition.service.is_some());
-        let mut checks: Vec<&Check> =
-            self.endpoint.checks.iter().chain(of_sidecar).map(|check| &**check).collect();
-        checks.sort_by_key(|check| Reverse((check.status, check.definition.id.is_maintenance())));
-        checks
-    }
-}
-
 /// Adds a filter, and one row for each instance that it finds, the least healthy first.
 pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<InstanceWithSidecar<'_>>) {
     let search = Search::with_status(page, visit, "Instances");
@@ -95,12 +39,13 @@ pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<Instan
     instances.retain(|instance| {
         let endpoint = instance.endpoint;
         let service = &endpoint.instance.service;
-        let names =
-            [service.id.as_str(), service.name.as_str(), endpoint.node.name.as_str(), endpoint.address()];
+        let address = address(endpoint.address(), service.port);
+        let names = [service.id.as_str(), service.name.as_str(), endpoint.node.name.as_str(), &address];
         let labels = service.tags.iter().chain(service.meta.values()).map(|label| &**label);
-        search.allows(instance.condition(visit)) && search.finds(names.into_iter().chain(labels))
+        search.allows(instance.condition(visit.maintenances()))
+            && search.finds(names.into_iter().chain(labels))
     });
-    instances.sort_by_cached_key(|instance| Reverse(instance.condition(visit)));
+    instances.sort_by_cached_key(|instance| Reverse(instance.condition(visit.maintenances())));
     page.heading("Instances");
     if instances.len() < total {
         page.paragraph(quiet(format!("The filter finds {} of {total}.", instances.len())));
@@ -118,7 +63,7 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
         first_tags(version.into_iter().chain(service.tags.iter().filter(|tag| Some(*tag) != version)));
     remarks.0.extend(endpoint.held.then(|| quiet("held")));
     let failing = sidecar.map(|sidecar| visit.condition(sidecar)).filter(|condition| condition.is_failure());
-    remarks.0.extend(failing.map(|condition| condition.mark("sidecar")));
+    remarks.0.extend(failing.map(|condition| mark(condition, "sidecar")));
     let mut facts = filled([
         (
             "Instance",
@@ -145,7 +90,7 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
     FoldedRow {
         key: PagePath::Instance(service.name.clone(), endpoint.instance.key()).to_string(),
         summary: cells![
-            health(instance.condition(visit)),
+            health(instance.condition(visit.maintenances())),
             strong(&service.id),
             quiet(if matches!(visit.path, PagePath::Node(_)) {
                 service.name.as_str()
@@ -208,15 +153,15 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
     let service = &endpoint.instance.service;
     let details = &endpoint.instance.details;
     let proxies = visit.ask(&MeshEndpoints(service.name.clone()))?;
-    let sidecar = InstanceWithSidecar::all(slice::from_ref(&endpoint), &proxies)[0].sidecar;
+    let joined = InstanceWithSidecar::all(slice::from_ref(&endpoint), &proxies)[0];
     let addresses =
         service.tagged_addresses.iter().map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
     page.facts([
-        ("State", health(visit.condition(&endpoint)).into()),
+        ("State", health(joined.condition(visit.maintenances())).into()),
         ("Service", service_link(&service.name).into()),
         ("Kind", text(&service.kind).into()),
         ("Node", node_link(&endpoint.node.name).into()),
-        ("Sidecar", sidecar_line(visit, sidecar)),
+        ("Sidecar", sidecar_line(visit, joined.sidecar)),
         ("Address", [code(address(endpoint.address(), service.port)), code(&service.socket_path)].into()),
         ("Other addresses", addresses.map(tag).into()),
         ("Named ports", details.ports.iter().map(|port| tag(format!("{}={}", port.name, port.port))).into()),
@@ -231,6 +176,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
         ),
         ("Tags", service.tags.iter().map(tag).into()),
         ("Metadata", pairs(&service.meta).map(tag).into()),
+        ("Registered", registration(visit, endpoint.instance.create_index)),
         ("Changed at index", text(endpoint.instance.modify_index).into()),
     ]);
     let owners = [(Resource::Service, service.name.as_str()), (Resource::Node, key.node.as_str())];
@@ -241,6 +187,8 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
         let item = format!("{}/{}", key.node.as_str().to_ascii_lowercase(), key.id);
         let managed = may_remove.then(|| repair::managed_warning(visit, "external-service", &item));
         page.blocks.extend(managed.flatten().map(Block::Notice));
+        let effects = effects::of(&visit.view, &visit.status.datacenter, vec![deregistration(key)])?;
+        page.blocks.extend(effects.iter().map(|effect| Block::Notice(format!("Warning: {effect}."))));
         page.paragraph(text(
             "Clients will no longer find this instance. A program that still runs may register it again.",
         ));
@@ -251,6 +199,25 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
             may_remove.then(|| button("Deregister…", PagePath::Deregister(name.clone(), key.clone()))),
         );
         parts::checks(&mut page, visit, endpoint.checks.iter().collect());
+        page.heading("Timeline");
+        changes::add(
+            &mut page,
+            visit,
+            &history::of_instance(&visit.view, &endpoint.instance)?,
+            limits::UI_ROWS_MAX,
+        );
     }
     Ok(page)
+}
+
+/// Time and author of a request, as far as they are known.
+fn registration(visit: &Visit, index: Index) -> Line {
+    let author = history::author_of(&visit.view, index).map(|name| text(format!("by {name}")));
+    history::time_of(&visit.view, index).map(|wall| time(visit, wall)).into_iter().chain(author).collect()
+}
+
+/// Command that removes an instance.
+pub(crate) fn deregistration(key: &InstanceKey) -> Command {
+    let (node, target) = (key.node.clone(), Target::Instance(key.id.clone()));
+    Command::Deregister(Deregister { node, target, scope: Scope::Node })
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use http::StatusCode;
 use spine_core::{
     GetKey, Key, KeyHistory, KvRow, Rejection,
     access::{Access, Need, Resource},
@@ -12,7 +13,7 @@ use spine_registry::Error;
 use super::{
     PageResult,
     keys::{add_value, as_text, within_folders},
-    parts::{below, missing},
+    parts::{below, capitalized, missing},
 };
 use crate::{
     page::{Block, Field, Form, Input, Page, quiet, text},
@@ -20,6 +21,9 @@ use crate::{
     repair,
     visit::Visit,
 };
+
+const WAS_LEASED: &str =
+    "this key had a lease, and without one it would stay for ever, and block a lock that it belongs to";
 
 pub(super) fn create(visit: &Visit, prefix: &Key) -> Page {
     let key = visit.fields.get("key").map_or_else(|| String::from_utf8_lossy(prefix), Into::into);
@@ -59,6 +63,11 @@ pub(super) fn delete(visit: &Visit, key: &Key) -> PageResult {
     let Some(row) = visit.ask(&GetKey(key.clone()))? else {
         return Ok(missing(page, "key"));
     };
+    if row.lock.or(row.lease).is_some() {
+        let warning = "Warning: a lease holds this key. If it is that of a lock, the holder loses the lock while it \
+                       still works, and the next in line takes it.";
+        page.blocks.push(Block::Notice(warning.to_owned()));
+    }
     add_present(&mut page, Some(&row));
     page.form = Some(form(Some(&row), Vec::new(), "Delete this key"));
     Ok(page)
@@ -71,6 +80,9 @@ pub(super) fn restore(visit: &Visit, key: &Key, revision: u64) -> PageResult {
     add_present(&mut page, row.as_deref());
     page.heading("Earlier value");
     add_value(&mut page, &earlier);
+    if row.is_none() && earlier.lease.is_some() {
+        return Ok(page.with_notice(StatusCode::CONFLICT, format!("{}.", capitalized(WAS_LEASED))));
+    }
     page.form = Some(form(row.as_deref(), Vec::new(), "Restore the earlier value"));
     Ok(page)
 }
@@ -85,7 +97,23 @@ pub(crate) fn version(visit: &Visit, key: &Key, revision: u64) -> Result<Arc<KvR
     })
 }
 
-/// Value of a sent form. Browsers send each line end as CR LF, which stays only if the present value has such
+/// Row whose flags, lease and line ends a write keeps: the present one, or for a deleted key the `restored` or last one.
+pub(crate) fn replaced(
+    visit: &Visit,
+    key: &Key,
+    restored: Option<&Arc<KvRow>>,
+) -> Result<Option<Arc<KvRow>>, Error> {
+    if let Some(present) = visit.ask(&GetKey(key.clone()))? {
+        return Ok(Some(present));
+    }
+    let last = visit.ask(&KeyHistory(key.clone()))?.into_iter().find_map(|(_, row)| row);
+    match restored.cloned().or(last) {
+        Some(row) if row.lease.is_some() => Err(Rejection::Invalid(WAS_LEASED.into()).into()),
+        row => Ok(row),
+    }
+}
+
+/// Value of a sent form. Browsers send each line end as CR LF, which stays only if the replaced value has such
 /// line ends.
 pub(crate) fn typed_value(visit: &Visit, present: Option<&KvRow>) -> Bytes {
     let line_end = if present.is_some_and(|row| row.value.contains(&b'\r')) { "\r\n" } else { "\n" };

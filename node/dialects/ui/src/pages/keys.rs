@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use spine_core::{GetKey, Key, KeyHistory, KeyNames, KvRow, Revision, access::Resource};
+use spine_core::{
+    GetKey, Key, KeyHistory, KeyNames, KvRow, Revision,
+    access::{Access, Need, Resource},
+};
 use spine_registry::history;
 
 use super::{
@@ -73,10 +76,12 @@ pub(super) fn one(visit: &Visit, key: &Key) -> PageResult {
         None => return Ok(missing(page, "key")),
         Some((_, None)) => page.paragraph(text("This key is deleted. You can restore an earlier version.")),
         Some((_, Some(row))) => {
-            page.actions = vec![
-                button("Edit", PagePath::EditKey(key.clone())),
-                button("Delete…", PagePath::DeleteKey(key.clone())),
-            ];
+            if may_write(visit, key) {
+                page.actions = vec![
+                    button("Edit", PagePath::EditKey(key.clone())),
+                    button("Delete…", PagePath::DeleteKey(key.clone())),
+                ];
+            }
             page.heading("Value");
             add_value(&mut page, row);
             page.facts([
@@ -99,25 +104,35 @@ pub(super) fn one(visit: &Visit, key: &Key) -> PageResult {
 fn version(visit: &Visit, key: &Key, versions: &[(Revision, Option<Arc<KvRow>>)], at: usize) -> FeedItem {
     let (revision, row) = &versions[at];
     let number = quiet(format!("(revision {revision})"));
-    let Some(row) = row else {
-        return FeedItem { sentence: [text("The key was deleted"), number].into(), ..FeedItem::default() };
+    let index = row.as_ref().map(|row| row.modify_index).or_else(|| visit.view.index_of_deletion(*revision));
+    let is_first = row.as_ref().is_some_and(|row| row.version == 1);
+    let verb = match row {
+        None => "deleted",
+        Some(_) if is_first => "created",
+        Some(_) => "changed",
     };
-    let is_first = row.version == 1;
-    let verb = if is_first { "created" } else { "changed" };
-    let mut sentence = match history::author_of(&visit.view, row.modify_index) {
+    let mut sentence = match index.and_then(|index| history::author_of(&visit.view, index)) {
         Some(author) => vec![strong(author), text(format!("{verb} the key"))],
         None => vec![text(format!("The key was {verb}"))],
     };
     sentence.push(number);
-    sentence.extend((at > 0).then(|| link("Restore…", PagePath::KeyVersion(key.clone(), revision.0))));
+    let when = index.and_then(|index| history::time_of(&visit.view, index)).map(|wall| time(visit, wall));
+    let Some(row) = row else {
+        return FeedItem { sentence: sentence.into(), when: when.into(), ..FeedItem::default() };
+    };
+    let is_offered = at > 0 && may_write(visit, key);
+    sentence.extend(is_offered.then(|| link("Restore…", PagePath::KeyVersion(key.clone(), revision.0))));
     let before = versions.get(at + 1).and_then(|(_, row)| as_text(&row.as_ref()?.value));
     let texts = if is_first { Some("") } else { before }.zip(as_text(&row.value));
     let diff = texts.and_then(|(old, new)| diff::between(old, new)).unwrap_or_default();
     if diff.is_empty() {
         sentence.push(as_text(&row.value).map_or_else(|| quiet("not text"), |value| output(excerpt(value))));
     }
-    let when = history::time_of(&visit.view, row.modify_index).map(|wall| time(visit, wall));
     FeedItem { status: None, sentence: sentence.into(), when: when.into(), diff }
+}
+
+fn may_write(visit: &Visit, key: &Key) -> bool {
+    visit.view.allows_protected(&Need::one(Access::Write, Resource::Key, key.clone()))
 }
 
 /// Page with the last part of a key as its title, and links to the folders above.

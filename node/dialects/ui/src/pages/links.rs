@@ -5,12 +5,14 @@ use std::{cmp::Reverse, sync::Arc};
 use spine_core::{ServiceHealth, ServiceName, ServiceSummariesAfter, ServicesAfter, Ttl, span};
 use spine_registry::View;
 
+use spine_registry::status::Maintenances;
+
 use super::{
     PageResult, no_such_page,
     parts::{Search, address, below, first_tags, missing},
 };
 use crate::{
-    condition::Maintenances,
+    condition::bar,
     page::{Block, Page, Piece, cells, code, health, link, quiet, text},
     path::PagePath,
     visit::Visit,
@@ -43,7 +45,7 @@ pub(super) fn list(visit: &Visit, name: &Arc<str>) -> PageResult {
             cells![
                 health(tally.condition()),
                 link(&service.name, PagePath::LinkedService(name.clone(), service.name.clone())),
-                tally.with_bar(),
+                bar(*tally),
                 first_tags(&service.tags)
             ]
         },

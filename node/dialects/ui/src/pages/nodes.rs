@@ -2,45 +2,32 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use spine_core::{
-    AllChecks, EndpointsOn, InstanceHealth, NodeChecks, NodeName, NodeServices, Nodes, Status,
-    access::Resource,
-};
+use spine_core::{EndpointsOn, NodeChecks, NodeName, NodeServices, Nodes, access::Resource};
+use spine_registry::status::{InstanceWithSidecar, Subject};
 
 use super::{
-    PageResult,
-    instances::{self, InstanceWithSidecar},
-    parts::{self, Search, below, first_tags, missing, node_link, pairs, unless_all_readable},
+    PageResult, instances,
+    parts::{self, Search, below, first_tags, missing, node_link, pairs, problem_line, unless_all_readable},
 };
 use crate::{
-    condition::{Condition, Tally},
+    condition::{Condition, Tally, bar, counts},
     page::{Page, cells, code, health, quiet, shown_rows, tag, text},
     path::PagePath,
     repair::{Drained, Repair},
     visit::Visit,
 };
 
-/// Lists the nodes, the least healthy first. A node has the worst status of its own checks.
+/// Lists the nodes, the least healthy first.
 pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Nodes");
     let search = Search::with_status(&mut page, visit, "Name, address or metadata");
-    let mut statuses = BTreeMap::new();
-    for status in [Status::Warning, Status::Critical] {
-        let checks = visit.ask(&AllChecks { status: Some(status) })?.into_iter();
-        for view in checks.filter(|view| view.instance.is_none()) {
-            let known = statuses.entry(view.node.name.clone()).or_insert(Condition::Passing);
-            // Checks are expected to fail during a maintenance.
-            if *known != Condition::Maintenance {
-                *known = visit.check_condition(&view.check);
-            }
-        }
-    }
-    let status = |node: &NodeName| statuses.get(node).copied().unwrap_or(Condition::Passing);
+    let statuses = visit.statuses()?;
+    let status = |node: &NodeName| statuses.node(node);
     let mut nodes = visit.ask(&Nodes)?;
     let total = nodes.len();
     nodes.retain(|node| search.allows(status(&node.name)) && search.finds_node(node));
     nodes.sort_by_cached_key(|node| Reverse(status(&node.name)));
-    let by_status = Tally::of(nodes.iter().map(|node| status(&node.name))).pieces();
+    let by_status = counts(Tally::of(nodes.iter().map(|node| status(&node.name))));
     let hidden = unless_all_readable(visit, Resource::Node, "Nodes that you may not read are hidden.");
     page.paragraph([quiet(format!("{} of {total}", nodes.len()))].into_iter().chain(by_status).chain(hidden));
     let shown = shown_rows(visit, "nodes", &nodes).iter().map(|node| node.name.clone());
@@ -53,7 +40,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
             health(status(&node.name)),
             node_link(&node.name),
             code(&node.definition.address),
-            instances.get(&node.name).copied().unwrap_or_default().with_bar(),
+            bar(instances.get(&node.name).copied().unwrap_or_default()),
             first_tags(pairs(&node.definition.meta)),
         ]
     });
@@ -67,18 +54,19 @@ pub(super) fn one(visit: &Visit, name: &NodeName) -> PageResult {
     };
     let definition = &found.node.definition;
     let locality = &found.node.details.locality;
+    let statuses = visit.statuses()?;
+    let problems = statuses.problems_of(&Subject::Node(found.node.name.clone()));
+    let remedies = problems.filter(|problem| !problem.remedy.is_empty()).flat_map(problem_line);
     page.facts([
+        ("State", [health(statuses.node(&found.node.name))].into_iter().chain(remedies).collect()),
         ("Address", code(&definition.address).into()),
         ("Other addresses", pairs(&definition.tagged_addresses).map(tag).into()),
         ("ID", code(&definition.id).into()),
         ("Locality", [text(&locality.region), text(&locality.zone)].into()),
         ("Metadata", pairs(&definition.meta).map(tag).into()),
     ]);
-    let endpoints = found.instances.iter().map(|instance| visit.ask(&InstanceHealth(instance.key())));
-    let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-    let instances =
-        endpoints.iter().flatten().map(|endpoint| InstanceWithSidecar { endpoint, sidecar: None });
-    instances::add_rows(&mut page, visit, instances.collect());
+    let endpoints = visit.ask(&EndpointsOn([found.node.name.clone()].into()))?;
+    instances::add_rows(&mut page, visit, InstanceWithSidecar::all(&endpoints, &endpoints));
     let checks = visit.ask(&NodeChecks(found.node.name.clone()))?;
     let mut own = checks.iter().filter(|view| view.instance.is_none());
     let node = Drained::Node(found.node.name.clone());

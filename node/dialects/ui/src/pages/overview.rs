@@ -1,22 +1,21 @@
 //! First page: what is failing, since when, and what has changed just before.
 
-use std::collections::BTreeSet;
-
-use spine_core::{Failure, InstanceKey, Severity, Status};
+use spine_core::{Failure, InstanceKey, Status};
 use spine_registry::{
-    overview::{self, Finding, Overview},
+    overview::{self, Overview},
     registry::ServersReport,
+    status::{Finding, Problem, ProblemKind, Subject},
 };
 
 use super::{
     PageResult, changes,
-    parts::{capitalized, counted, excerpt, needs_nodes, node_link, outage_line, service_link},
-    services::{self, ServiceWithSidecars},
+    parts::{capitalized, counted, excerpt, needs_nodes, node_link, problem_line, service_link},
+    services,
     topology::may_read_service,
 };
 use crate::{
     chart::Chart,
-    condition::{Condition, Tally},
+    condition::{Condition, Tally, bar, mark},
     page::{Block, FeedItem, Figure, Line, Page, Piece, Verdict, lasting, link, output, quiet, text},
     path::PagePath,
     repair::{Drained, Repair},
@@ -31,47 +30,48 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     let mut page = Page::new("Overview");
     let upkeep = visit.site.host.as_ref().and_then(|host| host.upkeep());
     let overview = overview::of(&visit.view, &*visit.site.registry, report, upkeep.as_ref(), CHANGES_SHOWN)?;
-    let summaries = &overview.summaries.services;
+    let summaries = &overview.statuses.list.services;
     // Without a credential such a page is replaced by the login form.
     if overview.is_restricted && summaries.is_empty() && visit.view.context().credential.is_none() {
         page.paragraph(quiet("There is no service that you may read."));
         return Ok(page);
     }
-    let services = ServiceWithSidecars::all(&overview.summaries, &overview.outages);
-    let by_service = Tally::of(services.iter().map(ServiceWithSidecars::condition));
+    let services = overview.statuses.services();
+    let by_service = Tally::of(services.iter().map(|service| service.condition));
     let by_instance = Tally::sum(summaries.iter().map(|summary| visit.tally(summary)));
 
-    // A service without instances has no row.
-    let listed: BTreeSet<_> = summaries.iter().map(|summary| summary.name.folded()).collect();
-    let unlisted = overview.outages.found.keys().filter(|name| !listed.contains(*name));
-    let with_unlisted = Tally::sum([by_service, Tally::of(unlisted.map(|_| Condition::Critical))]);
-    let mut verdict = verdict(&overview, with_unlisted);
-    for outage in overview.outages.found.values().take(FAILURES_SHOWN) {
-        verdict.detail.0.extend([service_link(&outage.service)].into_iter().chain(outage_line(outage)));
+    let mut verdict = verdict(&overview);
+    let with_remedy: Vec<_> = overview.problems.iter().filter(|problem| !problem.remedy.is_empty()).collect();
+    for problem in with_remedy.iter().take(FAILURES_SHOWN) {
+        verdict
+            .detail
+            .0
+            .extend([subject_link(&overview, &problem.subject)].into_iter().chain(problem_line(problem)));
     }
+    let more = with_remedy.len().saturating_sub(FAILURES_SHOWN);
+    verdict.detail.0.extend((more > 0).then(|| link(format!("And {more} more"), PagePath::Services)));
     verdict.detail.0.extend(needs_nodes(visit));
     page.blocks.push(Block::Verdict(verdict));
-    let counts = by_service.with_bar();
-    page.blocks.push(Block::Figures(vec![
-        Figure::new("Services", link(services.len(), PagePath::Services), counts),
-        Figure::new("Instances and sidecars", text(by_instance.total()), by_instance.with_bar()),
-        restart(&overview.restart),
-    ]));
+    let mut figures = vec![
+        Figure::new("Services", link(services.len(), PagePath::Services), bar(by_service)),
+        Figure::new("Instances and sidecars", text(by_instance.total()), bar(by_instance)),
+    ];
+    figures.extend((!overview.is_of_team).then(|| restart(&overview.restart)));
+    page.blocks.push(Block::Figures(figures));
     if !overview.is_restricted {
         services::add_first_step(&mut page, visit, &services)?;
     }
-    let (planned, failures): (Vec<_>, Vec<_>) =
-        overview.failures.iter().partition(|it| it.severity == Severity::Maintenance);
-    // Maintenances come last, so the unlisted ones are such if a listed one is.
-    let unlisted_failures = if planned.is_empty() { overview.more_failures } else { 0 };
-    add_failures(&mut page, visit, Block::HalfHeading("Failing now"), &failures, unlisted_failures);
+    let checks = overview.problems.iter().filter_map(|problem| Some((problem, problem.check()?)));
+    let (failures, planned): (Vec<_>, Vec<_>) =
+        checks.partition(|(problem, _)| problem.condition.is_failure());
+    add_failures(&mut page, visit, Block::HalfHeading("Failing now"), &failures);
     if failures.is_empty() {
         page.heading("Latest changes");
     } else {
         page.half_heading("Latest changes");
     }
     changes::add(&mut page, visit, &overview.history, CHANGES_SHOWN);
-    add_failures(&mut page, visit, Block::Heading("In maintenance"), &planned, overview.more_failures);
+    add_failures(&mut page, visit, Block::Heading("In maintenance"), &planned);
 
     page.half_heading("Instances by state");
     match &overview.chart {
@@ -84,37 +84,52 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
         None => page.paragraph(quiet("The chart needs the right to read all services and nodes.")),
     }
     page.half_heading("Cluster");
-    let clients = overview::clients(&visit.view, &*visit.site.registry);
+    let clients = (!overview.is_of_team).then(|| overview::clients(&visit.view, &*visit.site.registry));
     page.blocks.push(Block::Facts(
         overview
             .upkeep
             .iter()
-            .chain([&clients])
+            .chain(&clients)
             .map(|finding| (capitalized(finding.subject), state_of(finding)))
             .collect(),
     ));
     Ok(page)
 }
 
-fn verdict(overview: &Overview, services: Tally) -> Verdict {
-    let [down, degraded, in_maintenance, _] = Condition::ALL.map(|condition| services.count(condition));
-    let (status, headline) = match (down, degraded) {
-        (0, 0) if overview.failures.iter().any(|failure| failure.severity != Severity::Maintenance) => {
-            (Some(Status::Warning), "Some checks are failing".to_owned())
-        }
-        (0, 0) if in_maintenance > 0 => {
-            (Some(Status::Passing), format!("{} in maintenance", counted(in_maintenance, "service")))
-        }
-        (0, 0) if !overview.is_restricted => (Some(Status::Passing), "All services are passing".to_owned()),
-        (0, 0) if services.total() == 0 => (None, "There is no service that you may read".to_owned()),
-        (0, 0) => (Some(Status::Passing), "All instances that you may read are passing".to_owned()),
-        (0, _) => (Some(Status::Warning), format!("{} degraded", counted(degraded, "service"))),
-        (_, 0) => (Some(Status::Critical), format!("{} down", counted(down, "service"))),
-        _ => (Some(Status::Critical), format!("{} down, {degraded} degraded", counted(down, "service"))),
+fn subject_link(overview: &Overview, subject: &Subject) -> Piece {
+    match subject {
+        // A gateway isn't registered, so it has no page.
+        Subject::Service(name) if overview.statuses.calls.gateways.contains(name) => text(name),
+        Subject::Service(name) => service_link(name),
+        Subject::Node(name) => node_link(name),
+    }
+}
+
+fn verdict(overview: &Overview) -> Verdict {
+    let [down, degraded, in_maintenance, _] =
+        Condition::ALL.map(|condition| overview.services.count(condition));
+    let condition = overview.condition();
+    let is_blind = overview.is_restricted && overview.services.total() == 0 && !condition.is_failure();
+    let status = (!is_blind).then(|| condition.status().unwrap_or(Status::Passing));
+    // The caller may be another team's, and then isn't counted.
+    let is_denied =
+        overview.problems.iter().any(|problem| matches!(problem.kind, ProblemKind::DeniedCall(_)));
+    let headline = match (down, degraded) {
+        (0, 0) if is_denied => "Calls to your team's services are denied".to_owned(),
+        (0, 0) if condition.is_failure() => "Some checks are failing".to_owned(),
+        (0, 0) if in_maintenance > 0 => format!("{} in maintenance", counted(in_maintenance, "service")),
+        (0, 0) if overview.is_of_team => "Your team's services are passing".to_owned(),
+        (0, 0) if !overview.is_restricted => "All services are passing".to_owned(),
+        (0, 0) if is_blind => "There is no service that you may read".to_owned(),
+        (0, 0) => "All instances that you may read are passing".to_owned(),
+        (0, _) => format!("{} degraded", counted(degraded, "service")),
+        (_, 0) => format!("{} down", counted(down, "service")),
+        _ => format!("{} down, {degraded} degraded", counted(down, "service")),
     };
     // A cluster that can't write, or an expiring certificate, mustn't hide behind healthy services.
     let upkeep = overview.upkeep.iter().filter(|finding| finding.status > Some(Status::Passing));
-    let mut findings = vec![(overview.cluster.status, capitalized(&overview.cluster.text))];
+    let cluster = Some(&overview.cluster).filter(|it| it.status.is_some() || !overview.is_of_team);
+    let mut findings = Vec::from_iter(cluster.map(|it| (it.status, capitalized(&it.text))));
     findings.extend(upkeep.map(|it| (it.status, format!("{}: {}", capitalized(it.subject), it.text))));
     let urgent = findings.iter().find(|(own, _)| *own == Some(Status::Critical));
     if let Some((own, sentence)) = urgent.filter(|_| status != Some(Status::Critical)) {
@@ -153,13 +168,16 @@ fn state_of(finding: &Finding) -> Line {
 }
 
 /// Adds a card with the first of some failures or maintenances, and the number of the others.
-fn add_failures(page: &mut Page, visit: &Visit, heading: Block, all: &[&Failure], unlisted: usize) {
+fn add_failures(page: &mut Page, visit: &Visit, heading: Block, all: &[(&Problem, &Failure)]) {
     if all.is_empty() {
         return;
     }
     let shown = all.iter().take(FAILURES_SHOWN);
-    page.blocks.extend([heading, Block::Feed(shown.map(|failure| failure_item(visit, failure)).collect())]);
-    let more = unlisted + all.len().saturating_sub(FAILURES_SHOWN);
+    page.blocks.extend([
+        heading,
+        Block::Feed(shown.map(|(problem, check)| failure_item(visit, problem, check)).collect()),
+    ]);
+    let more = all.len().saturating_sub(FAILURES_SHOWN);
     if more > 0 {
         page.paragraph([
             quiet(format!("And {more} more:")),
@@ -169,19 +187,20 @@ fn add_failures(page: &mut Page, visit: &Visit, heading: Block, all: &[&Failure]
     }
 }
 
-fn remedy(visit: &Visit, failure: &Failure) -> Option<Piece> {
+fn remedy(visit: &Visit, condition: Condition, failure: &Failure) -> Option<Piece> {
     let node = failure.node.clone();
     let subject = match failure.instance.clone() {
         Some(id) => Drained::Instance(failure.instance_service.clone()?, InstanceKey { node, id }),
         None => Drained::Node(node),
     };
-    match failure.severity {
-        Severity::Maintenance => Repair::EndDrain(subject).offer(visit, "End maintenance…"),
-        Severity::Degraded | Severity::Down => Repair::Drain(subject).offer(visit, "Drain…"),
+    if condition.is_failure() {
+        Repair::Drain(subject).offer(visit, "Drain…")
+    } else {
+        Repair::EndDrain(subject).offer(visit, "End maintenance…")
     }
 }
 
-fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
+fn failure_item(visit: &Visit, problem: &Problem, failure: &Failure) -> FeedItem {
     let mut sentence = match (&failure.service, &failure.instance) {
         (Some(service), Some(id)) => {
             let key = InstanceKey { node: failure.node.clone(), id: id.clone() };
@@ -194,8 +213,8 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
         }
         _ => vec![text("Node"), node_link(&failure.node)],
     };
-    let condition = Condition::from(failure.severity);
-    sentence.push(condition.mark(failure.state()));
+    let condition = problem.condition;
+    sentence.push(mark(condition, problem.state()));
     let others = failure.instances.saturating_sub(1);
     let drained = failure
         .service
@@ -214,7 +233,9 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
     } else {
         format!("{}: {said}", failure.check)
     })));
-    sentence.extend(remedy(visit, failure));
+    // The node's own row offers what helps there.
+    sentence
+        .extend(remedy(visit, condition, failure).filter(|_| matches!(problem.kind, ProblemKind::Check(_))));
     FeedItem {
         status: condition.status(),
         sentence: sentence.into(),

@@ -9,13 +9,13 @@ use std::{
 
 use http::StatusCode;
 use spine_core::{
-    Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName, Status,
+    Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName,
     access::{Access, Need, Resource},
 };
-use spine_registry::{history, reach::outages::Outage};
+use spine_registry::{history, status::Problem};
 
 use crate::{
-    condition::Condition,
+    condition::{Condition, mark},
     limits,
     page::{
         Field, Form, Input, Line, Page, Piece, cells, health, lasting, link, output, quiet, tag, text,
@@ -212,14 +212,14 @@ pub(super) fn key_link(key: &Key) -> Piece {
 }
 
 pub(super) fn lease_link(id: LeaseId) -> Piece {
-    link(uuid::Uuid::from_u128(id.0), PagePath::Lease(id))
+    link(id, PagePath::Lease(id))
 }
 
-/// Cause of an outage, and the command that mends it.
-pub(crate) fn outage_line(outage: &Outage) -> [Piece; 3] {
+/// Effect and cause of a problem, and the command that mends it.
+pub(super) fn problem_line(problem: &Problem) -> [Piece; 3] {
     [
-        Piece::Health(Status::Critical, format!("is down: {}.", excerpt(&outage.cause))),
+        mark(problem.condition, format!("is {}: {}.", problem.state(), excerpt(&problem.cause))),
         quiet("Run:"),
-        output(&outage.remedy),
+        output(&problem.remedy),
     ]
 }

@@ -10,7 +10,7 @@ use super::{
     topology::{may_read_service, topology_link},
 };
 use crate::{
-    condition::Tally,
+    condition::{Tally, bar},
     limits,
     page::{Page, cells, code, health, quiet, text},
     visit::Visit,
@@ -48,7 +48,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         cells![
             if is_complete { health(tally.condition()) } else { quiet("unknown") },
             topology_link(visit, name),
-            tally.with_bar().chain((!is_complete).then(|| quiet("some are hidden"))),
+            bar(tally).chain((!is_complete).then(|| quiet("some are hidden"))),
             first_tags(upstreams.collect::<BTreeSet<_>>()),
         ]
     });

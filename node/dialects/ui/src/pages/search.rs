@@ -1,14 +1,14 @@
-//! One search for services, instances, nodes and keys.
+//! One search for services, instances, nodes, keys, leases and tokens.
 
-use std::sync::Arc;
+use std::{cell::RefCell, collections::BTreeMap, slice, sync::Arc};
 
-use spine_core::{InstanceHealth, Key, KeyNames, Node, NodeServices, Nodes, ServiceSummaries};
-use spine_registry::Error;
+use spine_core::{Instance, InstanceHealth, Key, KeyNames, MeshEndpoints, Node, NodeServices, Nodes};
+use spine_registry::{Error, status::InstanceWithSidecar};
 
 use super::{
-    PageResult,
+    PageResult, access, leases,
     parts::{Search, address, first_tags, key_link, node_link, pairs, service_link},
-    services::{self, ServiceWithSidecars},
+    services,
 };
 use crate::{
     page::{Page, cells, code, health, link, quiet},
@@ -23,15 +23,11 @@ pub(super) fn page(visit: &Visit) -> PageResult {
         page.paragraph(quiet("Type a part of a name, an ID, a tag or an address into the search field."));
         return Ok(page);
     }
-    let summaries = visit.view.ask(&ServiceSummaries)?;
-    let services = services::found(
-        visit,
-        &search,
-        &ServiceWithSidecars::all(&summaries.value, &visit.outages(&summaries.value)),
-    )?;
+    let statuses = visit.statuses()?;
+    let services = services::found(visit, &search, &statuses.services())?;
     if !services.is_empty() {
         page.heading("Services");
-        services::add_table(&mut page, visit, services, summaries.is_restricted);
+        services::add_table(&mut page, visit, services, statuses.is_restricted);
     }
     let mut nodes = visit.ask(&Nodes)?;
     add_instances(&mut page, visit, &search, &nodes)?;
@@ -53,8 +49,10 @@ pub(super) fn page(visit: &Visit) -> PageResult {
         page.heading("Keys");
         page.table(visit, "keys", ["Key"], &keys, |key| cells![key_link(key)]);
     }
+    leases::add_found(&mut page, visit, &search);
+    access::add_found(&mut page, visit, &search);
     if page.blocks.is_empty() {
-        page.paragraph(quiet("No service, instance, node or key that you may read matches."));
+        page.paragraph(quiet("No service, instance, node, key, lease or token that you may read matches."));
     }
     Ok(page)
 }
@@ -76,6 +74,18 @@ fn add_instances(page: &mut Page, visit: &Visit, search: &Search, nodes: &[Arc<N
     if found.is_empty() {
         return Ok(());
     }
+    let proxies = RefCell::new(BTreeMap::new());
+    let state = |instance: &Instance| {
+        let (endpoint, name) =
+            (visit.ask(&InstanceHealth(instance.key())).ok()??, instance.service.name.folded());
+        let mut proxies = proxies.borrow_mut();
+        let proxies = proxies
+            .entry(name.clone())
+            .or_insert_with(|| visit.ask(&MeshEndpoints(name)).unwrap_or_default());
+        Some(health(
+            InstanceWithSidecar::all(slice::from_ref(&endpoint), proxies)[0].condition(visit.maintenances()),
+        ))
+    };
     page.heading("Instances");
     page.table(
         visit,
@@ -85,11 +95,7 @@ fn add_instances(page: &mut Page, visit: &Visit, search: &Search, nodes: &[Arc<N
         |(instance, address)| {
             let service = &instance.service;
             cells![
-                visit
-                    .ask(&InstanceHealth(instance.key()))
-                    .ok()
-                    .flatten()
-                    .map(|it| health(visit.condition(&it))),
+                state(instance),
                 link(&service.id, PagePath::Instance(service.name.clone(), instance.key())),
                 service_link(&service.name),
                 node_link(&instance.node),

@@ -5,21 +5,21 @@ use std::cmp::Reverse;
 use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary};
 use spine_registry::{
     history::{self, Described, History},
-    reach::outages,
     shares::{ShareSource, Shares},
+    status::{InstanceWithSidecar, Problem, ProblemKind, Subject},
 };
 
 use super::{
     PageResult, changes,
-    instances::{self, InstanceWithSidecar, check_line, drain_buttons},
-    parts::{below, counted, excerpt, instance_link, missing, needs_nodes, outage_line},
+    instances::{self, check_line, drain_buttons},
+    parts::{below, counted, excerpt, instance_link, missing, needs_nodes, problem_line},
     services::{known_shares, share_bar},
     targets::{self, TargetHealth},
     topology,
 };
 use crate::{
     chart::Lanes,
-    condition::{Condition, Tally},
+    condition::{Condition, Tally, bar, mark},
     limits,
     page::{Block, Figure, Line, Page, Piece, Verdict, button, link, output, quiet, text},
     path::PagePath,
@@ -31,16 +31,22 @@ use crate::{
 const CHANGES_SHOWN: usize = 6;
 /// Shares that are named in large type.
 const SHARES_SHOWN: usize = 4;
+/// Denied callers that the verdict names. The table of the callers has all.
+const DENIALS_SHOWN: usize = 3;
 
 pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let mut page = below("Services", &PagePath::Services, name);
     let answer = visit.view.ask(&ServiceHealth(name.clone()))?;
     let (is_partial, endpoints) = (answer.is_restricted, answer.value);
     let history = history::of_service(&visit.view, name, limits::UI_ROWS_MAX);
-    let outage = outages::of_service(&visit.view, &visit.status.datacenter, name);
+    let statuses = visit.statuses()?;
+    // The verdict names failing checks with their instances.
+    let mut problems: Vec<_> = statuses.problems_of(&Subject::Service(name.clone())).collect();
+    problems.retain(|problem| !problem.remedy.is_empty());
+    let causes = problems.iter().flat_map(|problem| [text(name)].into_iter().chain(problem_line(problem)));
     let Some(summary) = ServiceSummary::of(&endpoints) else {
-        if let Some(outage) = &outage {
-            page.paragraph([text(name)].into_iter().chain(outage_line(outage)));
+        if !problems.is_empty() {
+            page.paragraph(causes);
         }
         page.blocks.extend(needs_nodes(visit).map(|note| Block::Paragraph(note.into())));
         // The history tells who removed the last instance.
@@ -51,7 +57,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     };
     let proxies = visit.view.ask(&MeshEndpoints(name.clone()))?;
     let instances = InstanceWithSidecar::all(&endpoints, &proxies.value);
-    let tally = Tally::of(instances.iter().map(|instance| instance.condition(visit)));
+    let tally = Tally::of(instances.iter().map(|instance| instance.condition(visit.maintenances())));
     page.actions = vec![button("Topology", PagePath::Topology(name.clone()))];
     let verdict = verdict(visit, tally, &instances);
     let doubt = doubt(visit, name, &proxies.value, is_partial)
@@ -61,25 +67,22 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     if shares.as_ref().is_some_and(|shares| shares.source == ShareSource::Split) {
         page.actions.extend(Repair::Split(name.clone()).offer(visit, "Change the split…"));
     }
-    let unserved = shares.as_ref().map_or_default(|shares| unserved(visit, name, shares));
-    if !unserved.is_empty() && verdict.status <= Some(Condition::Maintenance) {
-        let headline = "A share of the traffic has no healthy instance".to_owned();
-        let detail =
-            if verdict.status == Some(Condition::Maintenance) { verdict.detail } else { Line::default() };
-        verdict = Verdict { status: Some(Condition::Warning), headline, detail };
+    let condition = statuses.service(name);
+    if let Some(problem) =
+        problems.first().filter(|worst| worst.check().is_none() && explains(worst, &verdict))
+    {
+        if verdict.status == Some(Condition::Passing) {
+            verdict.detail = Line::default();
+        }
+        headline(problem).clone_into(&mut verdict.headline);
     }
-    if let Some(outage) = outage {
-        verdict.status = Some(Condition::Critical);
-        "Callers reach no instance".clone_into(&mut verdict.headline);
-        verdict.detail.0.splice(..0, [text(name)].into_iter().chain(outage_line(&outage)));
-    }
-    let has_successors =
-        !unserved.is_empty() && outages::has_successors(&visit.view, &visit.status.datacenter, name);
-    verdict
-        .detail
-        .0
-        .extend(has_successors.then(|| text("The versions that the split doesn't name get the calls.")));
-    verdict.detail.0.extend(unserved);
+    verdict.status = condition.filter(|it| *it != Condition::Passing || !is_partial);
+    // These count against the callers, but somebody whose calls fail looks here first.
+    let denial = ProblemKind::DeniedCall(name.folded());
+    let denied = statuses.problems().iter().filter(|problem| problem.kind == denial).take(DENIALS_SHOWN);
+    let denied = denied.flat_map(|it| it.subject.service().map(text).into_iter().chain(problem_line(it)));
+    verdict.detail.0.splice(..0, causes.chain(denied));
+    verdict.detail.0.extend(shares.as_ref().map_or_default(|shares| unserved(visit, name, shares)));
     verdict.detail.0.extend(
         is_partial.then(|| text("Other instances are hidden, because you may not read their nodes.")),
     );
@@ -88,23 +91,43 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let sidecars = Tally::of(
         instances.iter().filter_map(|instance| instance.sidecar).map(|sidecar| visit.condition(sidecar)),
     );
-    let mut figures = vec![Figure::new("Instances", text(tally.total()), visit.tally(&summary).with_bar())];
+    let mut figures = vec![Figure::new("Instances", text(tally.total()), bar(visit.tally(&summary)))];
     figures.extend(
-        (sidecars.total() > 0).then(|| Figure::new("Sidecars", text(sidecars.total()), sidecars.with_bar())),
+        (sidecars.total() > 0).then(|| Figure::new("Sidecars", text(sidecars.total()), bar(sidecars))),
     );
     figures.extend(shares.as_ref().map(traffic));
     page.blocks.push(Block::Figures(figures));
 
-    add_timeline(&mut page, visit, name, &history?);
-    instances::add_rows(&mut page, visit, instances);
+    // The answer to a filter, or the next page, belongs on the first screen.
+    if ["q", "state", "instances"].into_iter().all(|field| visit.field(field).is_empty()) {
+        add_timeline(&mut page, visit, name, &history?);
+        instances::add_rows(&mut page, visit, instances);
+    } else {
+        instances::add_rows(&mut page, visit, instances);
+        add_timeline(&mut page, visit, name, &history?);
+    }
     topology::neighbours(&mut page, visit, name, &proxies);
     Ok(page)
 }
 
-/// State of the service, with the worst check of its worst instance.
+/// True if a problem tells more of a service than the checks of its instances do.
+fn explains(problem: &Problem, of_checks: &Verdict) -> bool {
+    problem.condition == Condition::Critical || !of_checks.status.is_some_and(Condition::is_failure)
+}
+
+fn headline(problem: &Problem) -> &'static str {
+    match (&problem.kind, problem.condition) {
+        (ProblemKind::DeniedCall(_), _) => "Calls that it makes are denied",
+        (_, Condition::Critical) => "Callers reach no instance",
+        _ => "A share of the traffic has no healthy instance",
+    }
+}
+
+/// Words on the checks of the instances, with the worst check of the worst one.
 fn verdict(visit: &Visit, tally: Tally, instances: &[InstanceWithSidecar<'_>]) -> Verdict {
-    let worst = instances.iter().min_by_key(|instance| Reverse(instance.condition(visit)));
-    let Some(worst) = worst.filter(|worst| worst.condition(visit) != Condition::Passing) else {
+    let worst = instances.iter().min_by_key(|instance| Reverse(instance.condition(visit.maintenances())));
+    let Some(worst) = worst.filter(|worst| worst.condition(visit.maintenances()) != Condition::Passing)
+    else {
         let held = instances.iter().filter(|instance| instance.endpoint.held).count();
         let (status, headline, detail) = if held > 0 {
             (
@@ -123,7 +146,7 @@ fn verdict(visit: &Visit, tally: Tally, instances: &[InstanceWithSidecar<'_>]) -
         };
         return Verdict { status: Some(status), headline: headline.to_owned(), detail: text(detail).into() };
     };
-    let condition = worst.condition(visit);
+    let condition = worst.condition(visit.maintenances());
     let verb = match (condition, tally.count(condition)) {
         (Condition::Warning, 1) => "has a",
         (Condition::Warning, _) => "have a",
@@ -166,7 +189,7 @@ fn unserved(visit: &Visit, name: &ServiceName, shares: &Shares) -> Vec<Piece> {
     for (share, health) in targets::of_shares(visit, shares, &|_| true) {
         if let TargetHealth::Unserved(reason) = health {
             pieces
-                .extend([Condition::Critical.mark(format!("{share}: no healthy instance")), output(reason)]);
+                .extend([mark(Condition::Critical, format!("{share}: no healthy instance")), output(reason)]);
         }
     }
     if !pieces.is_empty()

@@ -6,14 +6,13 @@ use std::{
 };
 
 use spine_core::{
-    NodeServices, Nodes, OneMember, ServiceList, ServiceName, ServiceSummaries, ServiceSummary, Severity,
+    NodeServices, Nodes, OneMember, ServiceName, ServiceSummary,
     access::{Access, Need, Resource},
-    mesh::SIDECAR_SUFFIX,
 };
 use spine_registry::{
     Error,
-    reach::outages::Outages,
     shares::{self, ShareSource, Shares},
+    status::ServiceStatus,
 };
 
 use super::{
@@ -22,7 +21,7 @@ use super::{
 };
 use crate::{
     chart,
-    condition::{Condition, Tally},
+    condition::{Tally, bar, counts},
     page::{Block, Line, Page, Piece, cells, health, quiet, text},
     visit::Visit,
 };
@@ -30,60 +29,16 @@ use crate::{
 /// Classes of the colours of shares.
 const SHARE_CLASSES: [&str; 4] = ["share-0", "share-1", "share-2", "share-3"];
 
-/// Service with its sidecars, which the catalog has as a service of their own.
-#[derive(Clone, Copy)]
-pub(super) struct ServiceWithSidecars<'a> {
-    pub(super) own: &'a ServiceSummary,
-    sidecars: Option<&'a ServiceSummary>,
-    /// `None` if the service is passing.
-    severity: Option<Severity>,
-}
-
-impl<'a> ServiceWithSidecars<'a> {
-    /// Joins each service with the one that has the default name of its sidecars.
-    pub(super) fn all(list: &'a ServiceList, outages: &Outages) -> Vec<Self> {
-        let summaries = &list.services;
-        let by_owner = |summary: &'a ServiceSummary| {
-            Some((summary.name.as_str().strip_suffix(SIDECAR_SUFFIX)?, summary))
-        };
-        let sidecars: BTreeMap<_, _> = summaries.iter().filter_map(by_owner).collect();
-        let with_sidecars = |own: &'a ServiceSummary| {
-            let name = own.name.as_str();
-            // A sidecar has no sidecar. A service with such a name keeps a row of its own.
-            let sidecars = sidecars.get(name).copied().filter(|_| !name.ends_with(SIDECAR_SUFFIX));
-            let is_down = outages.found.contains_key(&own.name.folded());
-            Self {
-                own,
-                sidecars,
-                severity: list.severity(own, sidecars).max(is_down.then_some(Severity::Down)),
-            }
-        };
-        let mut listed: Vec<_> = summaries.iter().map(with_sidecars).collect();
-        let joined: BTreeSet<_> = listed.iter().filter_map(|service| Some(&service.sidecars?.name)).collect();
-        listed.retain(|service| !joined.contains(&service.own.name));
-        listed
-    }
-
-    /// Condition of the instances or of their sidecars, whichever is worse.
-    pub(super) fn condition(&self) -> Condition {
-        self.severity.map_or(Condition::Passing, Condition::from)
-    }
-
-    fn summaries(&self) -> impl Iterator<Item = &'a ServiceSummary> + use<'a> {
-        [self.own].into_iter().chain(self.sidecars)
-    }
-}
-
 /// Lists the services, one on each line, the least healthy first.
 pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Services");
     let search = Search::with_status(&mut page, visit, "Name, tag or node");
-    let answer = visit.view.ask(&ServiceSummaries)?;
-    let all = ServiceWithSidecars::all(&answer.value, &visit.outages(&answer.value));
+    let statuses = visit.statuses()?;
+    let all = statuses.services();
     let services = found(visit, &search, &all)?;
 
-    let by_status = Tally::of(services.iter().map(ServiceWithSidecars::condition)).pieces();
-    let hidden = answer.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
+    let by_status = counts(Tally::of(services.iter().map(|service| service.condition)));
+    let hidden = statuses.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
     page.paragraph(
         [quiet(format!("{} of {}", services.len(), all.len()))].into_iter().chain(by_status).chain(hidden),
     );
@@ -94,8 +49,8 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     if !links.is_empty() {
         page.paragraph(links);
     }
-    add_table(&mut page, visit, services, answer.is_restricted);
-    if !answer.is_restricted {
+    add_table(&mut page, visit, services, statuses.is_restricted);
+    if !statuses.is_restricted {
         add_first_step(&mut page, visit, &all)?;
     }
     Ok(page)
@@ -105,19 +60,19 @@ pub(super) fn list(visit: &Visit) -> PageResult {
 pub(super) fn add_table(
     page: &mut Page,
     visit: &Visit,
-    mut services: Vec<ServiceWithSidecars<'_>>,
+    mut services: Vec<ServiceStatus<'_>>,
     is_restricted: bool,
 ) {
     // A service that is listed lacks instances only if nodes are hidden.
     let is_partial = is_restricted && !visit.view.would_allow(&Need::all(Access::Read, Resource::Node));
-    services.sort_by_key(|service| Reverse(service.severity));
+    services.sort_by_key(|service| Reverse(service.condition));
     let columns = ["State", "Service", "Instances", "Sidecars", "Traffic", "Tags"];
     page.table(visit, "services", columns, &services, |service| {
         cells![
-            health(service.condition()),
+            health(service.condition),
             service_link(&service.own.name),
-            visit.tally(service.own).with_bar(),
-            service.sidecars.map_or_default(|sidecars| visit.tally(sidecars)).pieces(),
+            bar(visit.tally(service.own)),
+            counts(service.sidecars.map_or_default(|sidecars| visit.tally(sidecars))),
             known_shares(visit, service.own, is_partial).map_or_default(|shares| traffic(&shares)),
             first_tags(&service.own.tags)
         ]
@@ -156,10 +111,10 @@ pub(super) fn share_bar(shares: &Shares) -> Piece {
 pub(super) fn found<'a>(
     visit: &Visit,
     search: &Search,
-    all: &[ServiceWithSidecars<'a>],
-) -> Result<Vec<ServiceWithSidecars<'a>>, Error> {
+    all: &[ServiceStatus<'a>],
+) -> Result<Vec<ServiceStatus<'a>>, Error> {
     let mut services: Vec<_> =
-        all.iter().filter(|service| search.allows(service.condition())).copied().collect();
+        all.iter().filter(|service| search.allows(service.condition)).copied().collect();
     let on_nodes = by_word_in_node(visit, search)?;
     for word in search.words() {
         let has_word = |service: &ServiceSummary| {
@@ -170,7 +125,7 @@ pub(super) fn found<'a>(
             on_nodes.get(word).is_some_and(|names| names.contains(&service.name.folded()))
                 || texts.any(|text| text.to_lowercase().contains(word))
         };
-        services.retain(|service| service.summaries().any(has_word));
+        services.retain(|service| [service.own].into_iter().chain(service.sidecars).any(has_word));
     }
     Ok(services)
 }
@@ -201,11 +156,7 @@ fn by_word_in_node<'a>(
 }
 
 /// Shows how to register the first service, if there is none.
-pub(super) fn add_first_step(
-    page: &mut Page,
-    visit: &Visit,
-    all: &[ServiceWithSidecars<'_>],
-) -> Result<(), Error> {
+pub(super) fn add_first_step(page: &mut Page, visit: &Visit, all: &[ServiceStatus<'_>]) -> Result<(), Error> {
     let sees_all = visit.view.would_allow(&Need::all(Access::Read, Resource::Service));
     if !sees_all || all.iter().any(|service| service.own.name.as_str() != "consul") {
         return Ok(());

@@ -1,9 +1,12 @@
 //! Targets of a service's shares: whether they have a healthy instance, and if not, why.
 
 use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, Status, stored::SubsetDefinition};
-use spine_registry::shares::{Share, ShareSource, Shares};
+use spine_registry::{
+    shares::{Share, ShareSource, Shares},
+    status::InstanceWithSidecar,
+};
 
-use super::{instances::InstanceWithSidecar, parts::excerpt, topology::may_read_service};
+use super::{parts::excerpt, topology::may_read_service};
 use crate::{condition::Condition, visit::Visit};
 
 /// Shares whose targets are searched for a healthy instance. Each costs the reading of a service.
@@ -58,7 +61,7 @@ pub(crate) fn of_subset(
     };
     let Some((own, proxies)) = read() else { return TargetHealth::Unknown };
     let mut all = InstanceWithSidecar::or_proxies(&own.value, &proxies.value);
-    all.retain(|instance| instance.stays(stays));
+    all.retain(|instance| instance.are_both(stays));
     let worst = if subset.only_passing { Status::Passing } else { Status::Warning };
     // The mesh applies the filter to the sidecar.
     let is_in_subset = |wanted: &dyn Fn(&InstanceWithSidecar<'_>) -> bool| {
@@ -73,7 +76,7 @@ pub(crate) fn of_subset(
         Some(false) if !own.is_restricted && !proxies.is_restricted => {}
         Some(false) | None => return TargetHealth::Unknown,
     }
-    let has = |condition| is_in_subset(&|it| it.condition(visit) == condition);
+    let has = |condition| is_in_subset(&|it| it.condition(visit.maintenances()) == condition);
     let healthy = all.iter().filter(|it| it.status() <= worst).map(|it| it.endpoint);
     let filter = excerpt(&subset.filter);
     TargetHealth::Unserved(if all.is_empty() {

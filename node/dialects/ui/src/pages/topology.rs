@@ -7,11 +7,11 @@ use spine_core::{
     access::{Access, Need, Resource},
     mesh::ANY_SERVICE,
 };
+use spine_registry::status::{InstanceWithSidecar, Subject};
 
 use self::calls::{Call, Neighbours};
 use super::{
     PageResult,
-    instances::InstanceWithSidecar,
     parts::{below, first_tags, service_link},
     proxies,
 };
@@ -188,10 +188,10 @@ fn vertex(visit: &Visit, name: &ServiceName) -> Vertex {
         return unknown;
     };
     let joined = InstanceWithSidecar::all(&instances.value, &proxies.value);
-    let own = Tally::of(joined.iter().map(|instance| instance.condition(visit)));
+    let own = Tally::of(joined.iter().map(|instance| instance.condition(visit.maintenances())));
     let of_proxies = Tally::of(proxies.value.iter().map(|proxy| visit.condition(proxy)));
-    let (condition, state) = match (own.total(), of_proxies.total()) {
-        (0, 0) => return Vertex { state: "no instance".into(), ..unknown },
+    let (counted, state) = match (own.total(), of_proxies.total()) {
+        (0, 0) => (Condition::Passing, "no instance".to_owned()),
         (0, _) => (of_proxies.condition(), counts(of_proxies)),
         (_, 0) => (own.condition(), format!("{}, no proxy", counts(own))),
         // A proxy need not name an instance.
@@ -200,7 +200,14 @@ fn vertex(visit: &Visit, name: &ServiceName) -> Vertex {
         }
         _ => (own.condition(), counts(own)),
     };
-    Vertex { status: condition.status(), state, ..unknown }
+    let Ok(statuses) = visit.statuses() else { return unknown };
+    let condition = statuses.service(name).or((of_proxies.total() > 0).then_some(Condition::Passing));
+    // Its checks don't tell of an outage, or of a denied call.
+    let state = match condition {
+        Some(worse) if worse > counted => format!("{}, {state}", Subject::Service(name.clone()).state(worse)),
+        Some(_) | None => state,
+    };
+    Vertex { status: condition.and_then(Condition::status), state, ..unknown }
 }
 
 /// Number of the instances with the worst status, as in `1 of 3 critical`.

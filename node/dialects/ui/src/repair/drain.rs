@@ -15,12 +15,13 @@ use spine_registry::{
     shell,
 };
 
+use spine_registry::status::InstanceWithSidecar;
+
 use super::{Change, Drained, Plan, Write, write::unchanged};
 use crate::{
     limits::UI_ROWS_MAX,
     page::{Field, Input, Line, output, quiet, text},
     pages::{
-        instances::InstanceWithSidecar,
         parts::{counted, excerpt, service_link},
         targets::{self, Stays, TargetHealth},
     },
@@ -180,7 +181,7 @@ impl Subject {
             (visit.view.ask(&ServiceHealth(name.clone()))?, visit.ask(&MeshEndpoints(name.clone()))?);
         let mut healthy = InstanceWithSidecar::or_proxies(&own.value, &proxies);
         healthy.retain(|it| it.status() != Status::Critical && !it.endpoint.held);
-        let kept = healthy.iter().filter(|it| it.stays(&stays)).count();
+        let kept = healthy.iter().filter(|it| it.are_both(stays)).count();
         let visible = if own.is_restricted { " that you may read" } else { "" };
         if kept == 0 && own.is_restricted {
             warnings.push(format!("{name} will have no healthy instance{visible}."));

@@ -1,11 +1,10 @@
 //! The overview calls a service down exactly if a proxy that calls it has no endpoint for it.
 
 use serde_json::{Value, json};
-use spine_core::{Dialect, Failures, ServiceName, Severity};
+use spine_core::{Dialect, ServiceName};
 use spine_registry::{
     Context, Read,
-    limits::OUTAGE_INSTANCES_MAX,
-    reach::outages::{self, Outage},
+    status::{Condition, Problem, Statuses, Subject},
 };
 
 use crate::{
@@ -39,14 +38,16 @@ fn server(upstream: &str, states: [&[&str]; 2]) -> TestServer {
 }
 
 /// Outage of a service in the overview, and whether its failing checks say that it is down.
-fn judged(server: &TestServer, service: &str) -> (Option<Outage>, bool) {
+fn judged(server: &TestServer, service: &str) -> (Option<Problem>, bool) {
     let (view, name) =
         (server.local.newest_view(&Context::new(Dialect::Native)), ServiceName::parse(service).unwrap());
-    let list = view.ask(&Failures).unwrap().value;
-    let outage = outages::all(&view, "dc1", &list.summaries, OUTAGE_INSTANCES_MAX).found.remove(&name);
-    assert_eq!(outage, outages::of_service(&view, "dc1", &name));
-    let mut failures = list.failures.iter().filter(|failure| failure.service.as_ref() == Some(&name));
-    (outage, failures.any(|failure| failure.severity == Severity::Down))
+    let statuses = Statuses::of(&view, "dc1", None).unwrap();
+    let problems = statuses.problems_of(&Subject::Service(name));
+    let (checks, others): (Vec<_>, Vec<_>) = problems
+        .filter(|it| it.condition == Condition::Critical)
+        .cloned()
+        .partition(|it| it.check().is_some());
+    (others.into_iter().next(), !checks.is_empty())
 }
 
 #[test]
@@ -72,7 +73,9 @@ fn an_outage_names_its_cause_and_a_command() {
     let told = |upstream, states, entry: Value, service| {
         let server = server(upstream, states);
         server.configure(&entry).unwrap();
-        judged(&server, service).0.map_or_default(|outage| outage.to_string())
+        judged(&server, service)
+            .0
+            .map_or_default(|it| format!("{service} is down: {}; run: {}", it.cause, it.remedy))
     };
     let [healthy, gone, failing, drained, without_sidecar, drained_sidecar] = STATES;
     let none = || json!({"Kind": "service-defaults", "Name": "api", "Protocol": "grpc"});

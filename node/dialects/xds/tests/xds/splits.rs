@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use spine_core::{Dialect, ServiceName};
 use spine_proto::{split::version_of, v1};
-use spine_registry::{Context, Read, reach::outages};
+use spine_registry::{
+    Context, Read,
+    reach::{calls::ConfiguredCalls, outages},
+};
 use spine_xds::{Identity, ResourceType};
 
 use crate::{
@@ -89,7 +92,7 @@ fn proxies_call_the_versions_of_each_case_and_the_overview_tells_if_there_is_non
             assert_eq!(reached(&client), case["proxy"], "{}", case["case"]);
         }
         let view = server.local.newest_view(&Context::new(Dialect::Native));
-        let outage = outages::of_service(&view, "dc1", &ServiceName::parse("api").unwrap());
+        let outage = outages::warning_after_write(&view, "dc1", &ServiceName::parse("api").unwrap());
         assert_eq!(outage.is_some(), case["proxy"] == json!({}), "{}: {outage:?}", case["case"]);
     }
 }
@@ -121,10 +124,14 @@ fn an_overview_counts_the_services_that_are_too_large_to_examine() {
     let case = &serde_json::from_str::<Vec<Value>>(CASES).unwrap()[3];
     let view = server(case).local.newest_view(&Context::new(Dialect::Native));
     let list = view.ask(&spine_core::ServiceSummaries).unwrap().value;
-    let examined = outages::all(&view, "dc1", &list, spine_registry::limits::OUTAGE_INSTANCES_MAX);
+    let calls = ConfiguredCalls::read(&view);
+    let examined =
+        outages::all(&view, "dc1", &list, &calls, None, spine_registry::limits::OUTAGE_INSTANCES_MAX);
     assert_eq!((examined.found.len(), examined.unexamined), (1, 0));
-    let beyond = outages::all(&view, "dc1", &list, 2);
+    let beyond = outages::all(&view, "dc1", &list, &calls, None, 2);
     assert_eq!((beyond.found.len(), beyond.unexamined), (0, 1));
+    let focused = outages::all(&view, "dc1", &list, &calls, Some(&ServiceName::parse("api").unwrap()), 2);
+    assert_eq!((focused.found.len(), focused.unexamined), (1, 0));
 }
 
 /// A route to a new cluster would have to wait for it, while the old one is empty already.

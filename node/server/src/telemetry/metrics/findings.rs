@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
-use spine_core::{Dialect, Severity, Status};
+use spine_core::{Dialect, Status};
 use spine_registry::{
     Context, Read, Registry,
     overview::{self, Upkeep},
@@ -44,14 +44,9 @@ impl FindingMetrics {
         let Ok(found) = overview::of(&view, registry, None, Some(upkeep), 0) else {
             return self.by_subject.set_unknown();
         };
-        let has = |severity| found.failures.iter().any(|it| it.severity == severity);
-        let services = match () {
-            // Without a leader no result of a check arrives.
-            () if registry.status().leader.is_none() => None,
-            () if has(Severity::Down) || !found.outages.found.is_empty() => Some(Status::Critical),
-            () if has(Severity::Degraded) => Some(Status::Warning),
-            () => Some(Status::Passing),
-        };
+        // Without a leader no result of a check arrives.
+        let services =
+            registry.status().leader.map(|_| found.condition().status().unwrap_or(Status::Passing));
         let mut worst = BTreeMap::from([("services", services)]);
         for finding in &found.upkeep {
             let status = worst.entry(finding.subject).or_default();
