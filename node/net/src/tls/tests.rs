@@ -108,7 +108,7 @@ async fn a_server_must_have_the_key_of_its_certificate() {
     let (own, other) = (SelfSigned::valid(2020, 2200), SelfSigned::valid(2020, 2200));
     for client in [own.as_authority(), ClientTls::trusting_anybody()] {
         for result in own.handshakes(&other.key, "db.test", client).await {
-            assert!(result.contains("BadSignature"), "{result}");
+            assert!(result.contains("a signature of the server doesn't verify"), "{result}");
         }
     }
 }
