@@ -4,15 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
-use spine_core::{
-    GetKey, Key, KeyHistory, KvRow, Rejection,
-    access::{Access, Need, Resource},
-};
+use spine_core::{GetKey, Key, KeyHistory, KvRow, Rejection};
 use spine_registry::Error;
 
 use super::{
     PageResult,
-    keys::{add_value, as_text, within_folders},
+    keys::{add_value, as_text, may_write, within_folders},
     parts::{below, capitalized, missing},
 };
 use crate::{
@@ -129,7 +126,7 @@ fn editable(value: &[u8]) -> Option<&str> {
 /// Page of a form, with a warning if `spine apply` would undo the change.
 fn begin(visit: &Visit, key: &Key) -> Page {
     let mut page = within_folders(key);
-    if visit.view.allows_protected(&Need::one(Access::Write, Resource::Key, key.clone())) {
+    if may_write(visit, key) {
         page.blocks
             .extend(repair::managed_warning(visit, "key", &String::from_utf8_lossy(key)).map(Block::Notice));
     }

@@ -131,7 +131,7 @@ fn version(visit: &Visit, key: &Key, versions: &[(Revision, Option<Arc<KvRow>>)]
     FeedItem { status: None, sentence: sentence.into(), when: when.into(), diff }
 }
 
-fn may_write(visit: &Visit, key: &Key) -> bool {
+pub(super) fn may_write(visit: &Visit, key: &Key) -> bool {
     visit.view.allows_protected(&Need::one(Access::Write, Resource::Key, key.clone()))
 }
 

@@ -32,16 +32,17 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let mut leases = Vec::new();
     for lease in visit.ask(&AllLeases::default())? {
         let usage = visit.ask(&usage(lease.id))?;
-        leases.push((lease, usage.keys, usage.locks, [usage.locks_count, usage.keys_count]));
+        leases.push((lease, usage));
     }
     // A lock of Consul's API is a locked key. Any other is a queue of keys NAME/LEASE, the oldest of which holds it.
     let mut locks = BTreeMap::<_, Vec<_>>::new();
-    for (lease, keys, locked, _) in &leases {
+    for (lease, usage) in &leases {
         let suffix = format!("/{}", lease.id);
-        let places = keys
+        let places = usage
+            .keys
             .iter()
             .filter_map(|key| Some((key.slice(..key.strip_suffix(suffix.as_bytes())?.len()), key)));
-        for (name, key) in places.chain(locked.iter().map(|key| (key.clone(), key))) {
+        for (name, key) in places.chain(usage.locks.iter().map(|key| (key.clone(), key))) {
             locks.entry(name).or_default().extend(visit.ask(&GetKey(key.clone()))?.map(|row| (row, lease)));
         }
     }
@@ -66,19 +67,20 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         ]
     });
     page.paragraph(quiet("Clients that wait through Consul's API don't queue, so they aren't listed."));
-    leases
-        .retain(|(lease, keys, locked, _)| finds(&search, lease, &Vec::from_iter(keys.iter().chain(locked))));
+    leases.retain(|(lease, usage)| {
+        finds(&search, lease, &Vec::from_iter(usage.keys.iter().chain(&usage.locks)))
+    });
     page.heading("Leases and sessions");
     let columns = ["Lease", "Name", "Node", "TTL", "Locks", "Keys", "First key"];
-    page.table(visit, "leases", columns, &leases, |(lease, keys, _, [locks_count, keys_count])| {
+    page.table(visit, "leases", columns, &leases, |(lease, usage)| {
         cells![
             lease_link(lease.id),
             text(name(lease)),
             node(lease),
             lease.ttl.map(duration),
-            text(locks_count),
-            text(keys_count),
-            keys.first().map(key_link),
+            text(usage.locks_count),
+            text(usage.keys_count),
+            usage.keys.first().map(key_link),
         ]
     });
     Ok(page)
