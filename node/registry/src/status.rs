@@ -126,6 +126,12 @@ impl Statuses {
         self.problems.iter().filter(move |problem| problem.subject.folded() == subject)
     }
 
+    /// Problems of the callers whose calls to a service are denied.
+    pub fn denied_calls_to(&self, service: &ServiceName) -> impl Iterator<Item = &Problem> + use<'_> {
+        let denial = ProblemKind::DeniedCall(service.folded());
+        self.problems.iter().filter(move |problem| problem.kind == denial)
+    }
+
     /// True if no problem of its subject is worse.
     pub fn is_worst(&self, problem: &Problem) -> bool {
         self.worst.get(&problem.subject.folded()) == Some(&problem.condition)

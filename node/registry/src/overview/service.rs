@@ -103,8 +103,7 @@ impl Service<'_> {
     }
 
     fn callers(&self) -> Option<Finding> {
-        let denial = ProblemKind::DeniedCall(self.name.clone());
-        let denied = self.statuses.problems().iter().filter(|problem| problem.kind == denial);
+        let denied = self.statuses.denied_calls_to(&self.name);
         let denied = denied
             .filter_map(|problem| Some((problem.subject.service()?, (Condition::Warning, " (denied)"))));
         let all = self.statuses.calls.callers.get(&self.name).into_iter().flatten();

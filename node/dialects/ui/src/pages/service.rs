@@ -78,8 +78,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     }
     verdict.status = condition.filter(|it| *it != Condition::Passing || !is_partial);
     // These count against the callers, but somebody whose calls fail looks here first.
-    let denial = ProblemKind::DeniedCall(name.folded());
-    let denied = statuses.problems().iter().filter(|problem| problem.kind == denial).take(DENIALS_SHOWN);
+    let denied = statuses.denied_calls_to(name).take(DENIALS_SHOWN);
     let denied = denied.flat_map(|it| it.subject.service().map(text).into_iter().chain(problem_line(it)));
     verdict.detail.0.splice(..0, causes.chain(denied));
     verdict.detail.0.extend(shares.as_ref().map_or_default(|shares| unserved(visit, name, shares)));
