@@ -40,7 +40,7 @@ impl History {
         let answer = client.admin.service_history(&self.service, read).await?;
         let mut history = answer.history.unwrap_or_default();
         if history.changes.is_empty() && !history.restricted && self.has_no_instance(client).await {
-            return Err(unregistered(&self.service));
+            return Err(unregistered(client, &self.service).await);
         }
         history.changes.retain(|change| self.filter.accepts(&change.author, change.time_ms));
         history.changes.truncate(self.limit as usize);

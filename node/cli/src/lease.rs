@@ -43,6 +43,7 @@ enum LeaseCommand {
         id: LeaseId,
     },
     /// Show a lease, with its keys and locks
+    #[command(alias = "show")]
     Get {
         /// Id of the lease in hexadecimal
         #[arg(value_parser = id)]

@@ -102,6 +102,7 @@ const BINARY_OUTPUT: &str = "the output is binary: redirect it to a file or a pi
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
     /// List the servers, remove one, or transfer leadership
+    #[command(after_help = "`spine status` also lists them.")]
     Members(members::Members),
     /// Make a server leave the cluster permanently
     Leave(members::Leave),
@@ -156,7 +157,7 @@ pub enum ClientCommand {
     Ui(ui::Ui),
     /// Check a cluster for problems and say how to solve them
     Doctor(doctor::Doctor),
-    /// Check definition files or a server's configuration file
+    /// Check files of settings, of definitions, or for `apply`
     Validate(validate::Validate),
     /// Collect data for a bug report in a file, without secrets
     Debug(debug::Debug),
@@ -174,7 +175,7 @@ pub enum ClientCommand {
     Seal(seal::Seal),
     /// Replace the cluster's CA and its sealing key
     Rotate(rotate::Rotate),
-    /// Exchange a JWT or a Kubernetes service account for a token
+    /// Get a token by a browser, a JWT or a Kubernetes account
     Login(login::Login),
     /// Revoke the token of a login
     Logout(login::Logout),

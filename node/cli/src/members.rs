@@ -57,8 +57,14 @@ impl Members {
             Some(MembersCommand::Remove { name, force }) => {
                 let ca = own_ca(&client).await;
                 client.members.remove(name, *force).await.map_err(Failure::or_not_found)?;
-                wait_until_unlisted(&client, name).await;
+                let is_unlisted = wait_until_unlisted(&client, name).await;
                 writeln!(streams.out, "{name} is a member no longer")?;
+                if !is_unlisted && ca.is_some() {
+                    writeln!(
+                        streams.err,
+                        "note: before `spine rotate`, wait until `spine members` lacks {name}"
+                    )?;
+                }
                 warn_of_keys(ca, name, streams)
             }
             Some(MembersCommand::Transfer { name }) => {
@@ -111,19 +117,15 @@ impl Leave {
 }
 
 /// A removed leader leaves the members, and loses its identity, only under the next one. A rotation of the keys before
-/// that would give it the new ones.
-async fn wait_until_unlisted(client: &Client, name: &str) {
-    let is_listed = async || {
-        let members = client.members.list().await;
-        members.is_ok_and(|all| all.iter().any(|it| it.name.eq_ignore_ascii_case(name)))
-    };
+/// that would give it the new ones. Returns false if it wasn't seen to have left.
+async fn wait_until_unlisted(client: &Client, name: &str) -> bool {
     let unlisted = async {
-        while is_listed().await {
+        while client.members.list().await?.iter().any(|it| it.name.eq_ignore_ascii_case(name)) {
             sleep(POLL_INTERVAL).await;
         }
+        Ok::<_, Error>(())
     };
-    // The removal itself has succeeded, whatever this finds.
-    let _ = timeout(UNLISTED_WITHIN, unlisted).await;
+    matches!(timeout(UNLISTED_WITHIN, unlisted).await, Ok(Ok(())))
 }
 
 /// Prints the members. Without a leader they are those that one server knows.
@@ -186,8 +188,8 @@ struct HttpsRow {
 
 impl Row for HttpsRow {
     const HEADER: &'static [&'static str] =
-        &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "HTTPS", "PEER", "VERSION", "RULES"];
-    const OPTIONAL: &'static [&'static str] = &["RULES", "HTTP", "PEER", "VERSION", "HTTPS"];
+        &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "HTTPS", "PEER", "VERSION"];
+    const OPTIONAL: &'static [&'static str] = &["HTTP", "PEER", "VERSION", "HTTPS"];
 
     fn cells(&self) -> Vec<String> {
         let mut cells = self.member.cells();

@@ -35,7 +35,7 @@ impl Overview {
             Some(name)
                 if answer.findings.is_empty() && answer.history.iter().all(|it| it.changes.is_empty()) =>
             {
-                return Err(crate::service::unregistered(name));
+                return Err(crate::service::unregistered(&client, name).await);
             }
             Some(_) | None => {}
         }

@@ -20,6 +20,10 @@ use crate::{Connection, Printing, Streams, context, exit::Failure, print};
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Time without progress after which the command stops waiting.
 const PATIENCE: Duration = Duration::from_mins(2);
+/// Time without progress after which it says why.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+const ADVICE: &str = "start the servers that are down, or remove those that are lost. The rotation goes on without this \
+                      command, and `spine rotate` waits again";
 
 /// Replace the cluster's CA and its sealing key, and shut out the servers that were removed. No server restarts.
 /// Run it again to continue after an interruption.
@@ -176,15 +180,18 @@ async fn founding_invitation(client: &Client, file: &Path) -> Result<Option<v1::
 
 /// Prints each step until the rotation has ended.
 async fn wait(client: &Client, streams: &mut Streams<'_>) -> Result<v1::GetClusterCaResponse, Failure> {
-    let (mut shown, mut end) = (String::new(), Instant::now() + PATIENCE);
-    while Instant::now() < end {
+    let (mut shown, mut since, mut is_explained) = (String::new(), Instant::now(), false);
+    while since.elapsed() < PATIENCE {
+        if since.elapsed() > STALLED_AFTER && !std::mem::replace(&mut is_explained, true) {
+            writeln!(streams.err, "note: this needs every server; {ADVICE}")?;
+        }
         match client.identities().ca().await {
             Ok(keys) => match step(&keys) {
                 None => return Ok(keys),
                 Some(step) if step == shown => {}
                 Some(step) => {
                     writeln!(streams.err, "{step}")?;
-                    (shown, end) = (step, Instant::now() + PATIENCE);
+                    (shown, since) = (step, Instant::now());
                 }
             },
             Err(error @ Error::Refused(_)) => return Err(error.into()),
@@ -193,10 +200,7 @@ async fn wait(client: &Client, streams: &mut Streams<'_>) -> Result<v1::GetClust
         }
         sleep(INTERVAL).await;
     }
-    Err(Failure::Other(format!(
-        "the rotation isn't finished ({shown}); start the servers that are down, or remove those that are lost. It goes on \
-         by itself, and `spine rotate` waits again"
-    )))
+    Err(Failure::Other(format!("the rotation isn't finished ({shown}); {ADVICE}")))
 }
 
 /// Present step of a rotation. `None` if none is under way.

@@ -200,8 +200,8 @@ impl MemberRow {
 
 impl Row for MemberRow {
     const HEADER: &'static [&'static str] =
-        &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "PEER", "VERSION", "RULES"];
-    const OPTIONAL: &'static [&'static str] = &["RULES", "PEER", "HTTP", "VERSION"];
+        &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "PEER", "VERSION"];
+    const OPTIONAL: &'static [&'static str] = &["PEER", "HTTP", "VERSION"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -218,10 +218,6 @@ impl Row for MemberRow {
             self.http_address.clone(),
             self.peer_address.clone(),
             self.version.clone(),
-            match self.rules {
-                Some(rules) if rules != self.rules_known => format!("{rules} (knows {})", self.rules_known),
-                _ => self.rules_known.to_string(),
-            },
         ]
     }
 }

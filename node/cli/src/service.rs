@@ -13,6 +13,7 @@ use spine_client::{
     proto::{self as v1, check_definition::Kind},
 };
 use spine_core::access::names_loopback;
+use spine_model::names;
 
 use self::placement::{Placement, is_foreign};
 use super::{
@@ -234,7 +235,7 @@ impl Service {
                     crate::link::warn_if_old(streams, client.catalog.instances_page(first).await?.header)?;
                 }
                 if endpoints.is_empty() {
-                    return Err(unregistered(&service));
+                    return Err(unregistered(&client, &service).await);
                 }
                 let rows: Vec<_> = endpoints.into_iter().map(EndpointRow::from).collect();
                 if rows.iter().any(EndpointRow::has_values) {
@@ -263,10 +264,15 @@ impl Service {
 }
 
 /// A server leaves out unreadable instances without a sign, so an empty answer has two possible causes.
-pub(super) fn unregistered(service: &str) -> Failure {
+pub(super) async fn unregistered(client: &Client, service: &str) -> Failure {
+    let known = client.within(LOOK_WITHIN).stale().catalog.services().await.unwrap_or_default();
+    let similar = known.iter().find(|it| names::distance(&it.name, service) == 1);
+    let advice = similar.map_or_else(
+        || "spine service list shows the services that you may read".to_owned(),
+        |it| format!("did you mean {}?", it.name),
+    );
     Failure::NotFound(format!(
-        "no instance of {service:?} is registered, or you may not read the service or its nodes; spine service \
-         list shows the services that you may read"
+        "no instance of {service:?} is registered, or you may not read the service or its nodes; {advice}"
     ))
 }
 
@@ -312,7 +318,7 @@ async fn register(
     let probes_named_nodes_loopback =
         !arguments.node.is_empty() && [http, tcp, grpc].into_iter().flatten().any(|it| names_loopback(it));
     let request = v1::RegisterRequest::from(registration(arguments));
-    let v1::Service { name, id, port, .. } = request.service.clone().unwrap_or_default();
+    let v1::Service { name, id, address, port, .. } = request.service.clone().unwrap_or_default();
     // Only needed for warnings, so an error doesn't matter.
     let before = client.within(LOOK_WITHIN).stale().catalog.instances(&name).await.unwrap_or_default();
     let replacement = request.clone();
@@ -350,6 +356,15 @@ async fn register(
         && let Some(line) = (Placement { service: &name, id: &id, node: &node }).foreign_probe(client).await
     {
         writeln!(streams.err, "warning: {line}")?;
+    }
+    if !address.is_empty()
+        && names_loopback(&address)
+        && !client.servers().iter().all(|it| names_loopback(it))
+    {
+        writeln!(
+            streams.err,
+            "warning: callers on other machines can't reach {address}; unless they use a sidecar, give the host's address"
+        )?;
     }
     let word = if changed { "registered" } else { "was registered already" };
     let result = json!({ "id": id, "node": node, "changed": changed, "index": index });
@@ -463,7 +478,7 @@ async fn resolve(
                  list {service}"
             )))
         }
-        (0, 0) => Err(unregistered(&service)),
+        (0, 0) => Err(unregistered(client, &service).await),
         (0, registered) => Err(Failure::Other(format!(
             "no instance of {service:?} passes, {registered} registered; see spine service list {service}"
         ))),

@@ -604,6 +604,27 @@ impl Query for ServicesAfter {
     }
 }
 
+/// True for the instance that stands for a server. No client can remove it.
+#[derive(Clone, Debug)]
+pub struct IsServersOwn(pub InstanceKey);
+
+impl Query for IsServersOwn {
+    type Value = bool;
+
+    fn ask(&self, state: &State) -> Answer<bool> {
+        let is_own = state.is_members_own_row(&crate::CatalogKey::Instance(self.0.clone()));
+        Answer::new(state, vec![Topic::Node(self.0.node.clone())], is_own)
+    }
+
+    fn restrict(&self, is_own: bool, reader: &Reader<'_>) -> Result<bool, Need> {
+        Ok(is_own && reader.may_read_node(&self.0.node))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Discovery
+    }
+}
+
 /// One instance with its node and checks.
 #[derive(Clone, Debug)]
 pub struct InstanceHealth(pub InstanceKey);

@@ -123,6 +123,10 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
         return Err(Error::Malformed(format!("invalid config key {name:?}")));
     }
     check_extensions(fields)?;
+    let mut meta = fields.get("Meta").and_then(Value::as_object).into_iter().flatten();
+    if let Some((key, _)) = meta.find(|(_, value)| !value.is_string() && !value.is_null()) {
+        return Err(Error::malformed(format_args!("Meta.{key:.64}"), NOT_A_TEXT));
+    }
     match entry.kind {
         ConfigKind::Mesh => read::<Mesh>(fields)?.check().map_err(Error::Invalid)?,
         ConfigKind::ServiceDefaults => {

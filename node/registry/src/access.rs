@@ -388,8 +388,8 @@ impl AccessControl {
         if let Ok(holder) = &holder
             && !holder.may_register_at(|| write.addresses(state))
         {
-            let refusal =
-                Refusal { reason: Reason::WrongAddress, principal: holder.principal.id.clone(), need: None };
+            let principal = refused_name(state, &holder.principal, sender.dialect);
+            let refusal = Refusal { reason: Reason::WrongAddress, principal, need: None };
             self.refuse(refusal, sender.dialect, authorizer.settings.dry_run)?;
         }
         if let Write::Command(command) = write {

@@ -22,6 +22,7 @@ use crate::{
         calls::{Call, ConfiguredCalls},
         outages,
     },
+    status::Maintenances,
 };
 
 /// Says whom the commands would hit, as far as the sender of `reader` may know that.
@@ -61,9 +62,10 @@ impl Comparison<'_> {
     fn lost_services(&self) -> Result<Vec<String>, Error> {
         let read = |view: &View| -> Result<_, Error> {
             let list = view.ask(&ServiceSummaries)?.value;
-            let calls = ConfiguredCalls::read(view);
+            let (calls, drained) = (ConfiguredCalls::read(view), Maintenances::read(view));
             let mut outages =
-                outages::all(view, self.datacenter, &list, &calls, None, OUTAGE_INSTANCES_MAX).found;
+                outages::all(view, self.datacenter, &list, &calls, &drained, None, OUTAGE_INSTANCES_MAX)
+                    .found;
             outages.retain(|_, outage| !outage.is_partial);
             let serving =
                 list.services.iter().filter(|it| it.count(Status::Passing) + it.count(Status::Warning) > 0);

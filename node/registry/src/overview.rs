@@ -16,6 +16,7 @@ use spine_core::{
     CaRoots, CountSeries, CountsUntil, InstanceCounts, MassFailure, ServiceName,
     access::{Access, Need, Resource},
     link::AllLinks,
+    mesh::SIDECAR_SUFFIX,
 };
 use tokio::time::timeout;
 
@@ -28,7 +29,7 @@ pub use self::{
 };
 use crate::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, View,
-    history::{self, History},
+    history::{self, Described, History, Part},
     registry::ServersReport,
     status::{Condition, Finding, Problem, ProblemKind, Statuses, Tally},
 };
@@ -138,6 +139,9 @@ pub fn of(
             is_concerned(name) && (statuses.is_worst(problem) || problem.condition == Condition::Maintenance)
         }
     };
+    let mut history = history::latest(view, if team.is_some() { usize::MAX } else { changes })?;
+    history.changes.retain(|change| team.is_none() || is_teams_change(change, is_concerned));
+    history.changes.truncate(changes);
     Ok(Overview {
         problems: statuses.problems().iter().filter(is_listed).cloned().collect(),
         services: statuses.tally(is_concerned),
@@ -149,7 +153,7 @@ pub fn of(
         instances,
         chart,
         is_restricted: !sees_all,
-        history: history::latest(view, changes)?,
+        history,
     })
 }
 
@@ -180,6 +184,16 @@ fn concerns_of_team(view: &View, statuses: &Statuses) -> BTreeSet<ServiceName> {
     let own: BTreeSet<_> = all.filter(|name| is_own(view, name)).map(ServiceName::folded).collect();
     let called = statuses.calls.callers.iter().filter(|(_, callers)| !callers.is_disjoint(&own));
     called.map(|(name, _)| name).chain(&own).cloned().collect()
+}
+
+/// False for a change that names only services that don't concern a team. Members read no keys of other teams.
+fn is_teams_change(change: &Described, is_concerned: impl Fn(&ServiceName) -> bool) -> bool {
+    let services = change.sentence.0.iter().filter_map(|part| match part {
+        Part::Service(name) | Part::Instance(name, _) => Some(name),
+        _ => None,
+    });
+    let owner = |name: &ServiceName| ServiceName::parse(name.as_str().strip_suffix(SIDECAR_SUFFIX)?).ok();
+    services.map(|name| is_concerned(owner(name).as_ref().unwrap_or(name))).max().unwrap_or(true)
 }
 
 fn is_own(view: &View, service: &ServiceName) -> bool {

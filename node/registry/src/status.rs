@@ -80,13 +80,14 @@ impl Statuses {
     pub fn of(view: &View, datacenter: &str, focus: Option<&ServiceName>) -> Result<Self, Error> {
         let answer = view.ask(&Failures)?;
         let (list, failures) = (answer.value.summaries, answer.value.failures);
-        let calls = ConfiguredCalls::read(view);
-        let outages = outages::all(view, datacenter, &list, &calls, focus, OUTAGE_INSTANCES_MAX);
+        let (calls, maintenances) = (ConfiguredCalls::read(view), Maintenances::read(view));
+        let outages =
+            outages::all(view, datacenter, &list, &calls, &maintenances, focus, OUTAGE_INSTANCES_MAX);
         let denied = calls.denied(view, datacenter);
         let mut statuses = Self {
             list,
             is_restricted: answer.is_restricted,
-            maintenances: Maintenances::read(view),
+            maintenances,
             calls,
             unexamined: outages.unexamined,
             problems: Vec::new(),

@@ -362,10 +362,9 @@ pub fn log_change(command: &Command) {
                 tracing::info!(server = %report.name, "a server answers again: it is marked as alive");
             }
         },
-        Command::RulesRaise(rules) => tracing::info!(
-            rules,
-            "all servers support newer rules: these are in force now. An older release can't be run any more"
-        ),
+        Command::RulesRaise(rules) => {
+            tracing::info!(rules, "the feature level is set to the highest that all servers support")
+        }
         Command::QuotaSet(quota) => tracing::info!(quota, "the state's quota is set"),
         Command::Governance(update) if !matches!(update.change, GovernanceChange::ForgetExpired(_)) => {
             tracing::info!(

@@ -25,7 +25,7 @@ pub(super) fn print(config: &Config, server: &Server) {
         println!("  metrics alone    http://{metrics}/metrics  /health  /readyz  /livez");
     }
     if let Some(grpc) = locations.grpc {
-        println!("  native gRPC      {grpc}");
+        println!("  gRPC API         {grpc}");
     }
     if let Some(etcd) = locations.etcd {
         println!("  etcd's API       {etcd}");
@@ -47,7 +47,7 @@ pub(super) fn print(config: &Config, server: &Server) {
 /// Prints only the settings, which the servers of a development cluster share.
 pub(super) fn print_settings(config: &Config, server: &Server) {
     let governed = server.governance();
-    println!("  governance       {}", described(&governed));
+    println!("  access mode      {}", described(&governed));
     let https = config.https.as_ref().map(|https| &https.endpoint);
     let outside = [
         config.http.as_ref(),

@@ -245,7 +245,7 @@ fn data_in_a_directory_named_tilde_is_gone_on_with() {
 fn bash_completes_commands_and_the_names_of_the_running_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = Server::start(directory.path(), &["dev"], &[]);
-    let grpc = server.out_line("native gRPC");
+    let grpc = server.out_line("gRPC API");
     let address = grpc.split_whitespace().last().unwrap();
     let script = r#"
         source <(spine completion bash)

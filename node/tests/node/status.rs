@@ -87,7 +87,9 @@ fn all_commands_name_a_denied_call() {
     assert!(member.succeeds("overview photo").out.contains("gateway (denied), portal"));
     let metrics = http::get((server.host, 8500).into(), "/metrics", PATIENCE).unwrap();
     assert!(metrics.text().contains(r#"spine_findings{subject="services"} 1.0"#), "{}", metrics.text());
-    member.fails("overview phot", 3, "no instance");
+    member.fails("overview phot", 3, "did you mean photo?");
+    assert!(member.run("intention write photo portal --allow").err.contains("operator bob"));
+    assert!(member.run("split portal v1=100").err.contains("operator bob"));
 
     member.succeeds(remedy.trim_start_matches("spine "));
     assert!(member.succeeds("overview photo").out.contains("no problem is known"));
@@ -98,7 +100,8 @@ fn a_team_sees_no_problem_that_does_not_concern_it() {
     let (founder, member, _server) = shop();
     founder.succeeds("service update portal --node host --weight 0");
     assert!(founder.succeeds("overview").out.contains("have the weight 0"));
-    assert!(member.succeeds("overview").out.contains("no check of your team's services"));
+    let shown = member.succeeds("overview").out;
+    assert!(shown.contains("no check of your team's services") && !shown.contains("portal"), "{shown}");
     member.succeeds("service update photo --node host --weight 0");
     assert!(
         member

@@ -28,7 +28,7 @@ class Server:
         self.process = process
         self.summary = summary
         self.url = re.findall(r"(http://\S+)/v1/", summary)[0]
-        self.grpc = re.findall(r"native gRPC +(\S+)", summary)[0]
+        self.grpc = re.findall(r"gRPC API +(\S+)", summary)[0]
 
     def put(self, path: str, body: object = None) -> Any:
         """Sends a request with the management token."""

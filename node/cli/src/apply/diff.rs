@@ -6,7 +6,7 @@ use serde_json::Value;
 use similar::{DiffOp, DiffTag, TextDiff};
 use spine_core::health::without_password;
 
-use super::plan::Step;
+use super::{item::Kind, plan::Step};
 use crate::limits::DIFF_TIME_MAX;
 
 /// Fields whose values aren't shown, in lower case: the secrets of auth methods, prepared queries,
@@ -59,14 +59,23 @@ pub(super) fn lost_fields(step: &Step<'_>) -> Vec<String> {
         return Vec::new();
     };
     let after = leaves(&after.view);
+    // The value of a key has another path if it isn't text.
+    let has_value =
+        step.id.kind == Kind::Key && after.iter().any(|(path, it)| is_value(path) && !it.is_empty());
     let lost =
         leaves(&before.view).into_iter().filter(|(_, old)| !old.is_empty()).filter_map(|(path, old)| {
-            let Some(new) = after.get(&path).filter(|new| !new.is_empty()) else { return Some(path) };
+            let Some(new) = after.get(&path).filter(|new| !new.is_empty()) else {
+                return Some(path).filter(|path| !(has_value && is_value(path)));
+            };
             let (entries, kept) = (old.value.as_array().filter(|_| !old.is_secret)?, new.value.as_array()?);
             let gone: Vec<_> = entries.iter().filter(|entry| !kept.contains(entry)).cloned().collect();
             (!gone.is_empty()).then(|| format!("{path} {}", Value::Array(gone)))
         });
     lost.collect()
+}
+
+fn is_value(path: &str) -> bool {
+    path.starts_with("Value")
 }
 
 /// Checksum of a view without its secrets.

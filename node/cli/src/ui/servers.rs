@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, head
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
-use spine_client::{Client, TlsFiles};
+use spine_client::{Client, Error, TlsFiles};
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_net::{Authorities, ClientTls, OsNet};
 use spine_server::config::{HostPort, defaults};
@@ -58,6 +58,11 @@ impl Servers {
         if ports.is_empty() {
             let client = connection.client(streams).await?;
             ports = known_ports(&connection, &client).await?;
+            if connection.credential().is_ok_and(|it| it.is_some())
+                && let Err(error @ Error::Refused(_)) = client.stale().governance.who_am_i().await
+            {
+                writeln!(streams.err, "warning: the pages will ask for a login: {error}")?;
+            }
         } else {
             connection.check(streams)?;
             ports.iter().try_for_each(|port| port.check_given(&connection))?;

@@ -83,7 +83,7 @@ impl State {
     }
 
     /// True if a row is a member's own, so that clients can't remove it.
-    pub(super) fn is_members_own_row(&self, key: &CatalogKey) -> bool {
+    pub(crate) fn is_members_own_row(&self, key: &CatalogKey) -> bool {
         let of_member = |node| self.had(replay::CLIENT_COMMANDS_INTERPRETED) && self.members.contains(node);
         match key {
             CatalogKey::Node(node) => of_member(node),

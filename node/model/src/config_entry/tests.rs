@@ -62,8 +62,8 @@ fn weak_values_get_the_types_of_their_fields() {
         ),
         (
             "proxy-defaults",
-            json!({"Config": [{"a": "1"}, {"b": [2]}], "Meta": {"a": 1}}),
-            json!({"Config": {"a": "1", "b": [2]}, "Meta": {"a": 1}}),
+            json!({"Config": [{"a": "1"}, {"b": [2]}], "Meta": {"a": "1"}}),
+            json!({"Config": {"a": "1", "b": [2]}, "Meta": {"a": "1"}}),
         ),
         (
             "api-gateway",
@@ -120,15 +120,16 @@ fn nothing_becomes_a_text() {
             ("service-intentions", json!({"Sources": [source]})),
             ("service-router", json!({"Routes": [{"Match": {"HTTP": http}}]})),
             ("service-resolver", json!({"DefaultSubset": value})),
+            ("service-defaults", json!({"Meta": {"version": value}})),
         ] {
             let error = entry(kind, written).unwrap_err().to_string();
             assert!(error.ends_with(NOT_A_TEXT), "{error}");
         }
         // Release 0.5.0 stores these as they are.
         let source = json!({"Name": "a", "Action": "deny", "Description": value, "LegacyMeta": {"v": value}});
-        let kept = stored("service-intentions", json!({"Meta": {"v": value}, "Sources": [source]}));
+        let kept = stored("service-intentions", json!({"Sources": [source]}));
         let source = &kept["Sources"][0];
-        assert_eq!([&kept["Meta"]["v"], &source["LegacyMeta"]["v"], &source["Description"]], [&value; 3]);
+        assert_eq!([&source["LegacyMeta"]["v"], &source["Description"]], [&value; 2]);
     }
 }
 
@@ -187,7 +188,7 @@ fn editing_keeps_unknown_fields_and_those_of_another_type() {
         assert_eq!(Value::from(again), *text);
     }
     written_back::<Intentions>(
-        &json!({"Meta": {"a": 1}, "Sources": [{"Name": "a", "Description": ["b"], "LegacyID": "c"}]}),
+        &json!({"Meta": {"a": "1"}, "Sources": [{"Name": "a", "Description": ["b"], "LegacyID": "c"}]}),
     );
     written_back::<Splitter>(
         &json!({"Splits": [{"Weight": 0, "RequestHeaders": {"Set": {"a": ""}, "Mode": "b"}}]}),
@@ -211,7 +212,7 @@ fn a_value_of_another_type_in_a_stored_entry_leaves_the_settings_beside_it_in_ef
     let text = json!({"Failover": {"*": {"Targets": 7}}, "LoadBalancer": {"Policy": "random"}});
     assert_eq!(Resolver::of(&with_text(ConfigKind::ServiceResolver, text)).load_balancer.policy, "random");
 
-    let text = json!({"Meta": {"a": 1}, "Splits": [{"Weight": 100, "RequestHeaders": {"Remove": ["a"]}}]});
+    let text = json!({"Meta": {"a": "1"}, "Splits": [{"Weight": 100, "RequestHeaders": {"Remove": ["a"]}}]});
     let splitter = Splitter::of(&entry("service-splitter", text).unwrap());
     assert_eq!(splitter.splits[0].request_headers.as_ref().unwrap().remove, ["a"]);
 

@@ -76,7 +76,10 @@ impl AccessControl {
         let now = self.wall();
         let refusal = |reason, need| Refusal {
             reason,
-            principal: principal.map_or_else(|_| "".into(), |principal| principal.id.clone()),
+            principal: principal.map_or_else(
+                |_| "".into(),
+                |principal| super::refused_name(state, principal, sender.dialect),
+            ),
             need,
         };
         let accesses: &[Access] = match demand {

@@ -1,7 +1,7 @@
 //! Words for the events of the change log.
 
 use spine_core::{
-    Change, Delta, KeyEdit, KeyEditKind, MemberStatus, StoredItem,
+    Change, Delta, GovernanceRowId, KeyEdit, KeyEditKind, MemberStatus, StoredItem,
     timeline::{InstanceChange, StatusChange},
 };
 
@@ -52,6 +52,9 @@ pub(super) fn clause(view: &View, change: &Change) -> Clause {
         }
         Change::CaRoots(_) => other("changed", vec![text("the CA of the mesh")]),
         Change::Hold(service, begins) => rows::hold(service, *begins),
+        Change::Governance(row @ GovernanceRowId::Revocation(id)) => {
+            other("changed", vec![records::governance_row(view, row.table(), hex::encode(id).as_bytes())])
+        }
         Change::Governance(row) => {
             other("changed", vec![records::governance_row(view, row.table(), row.id())])
         }

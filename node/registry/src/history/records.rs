@@ -49,6 +49,8 @@ fn changes(item: &ChangedItem) -> u64 {
 
 /// Rights that a sentence names, of those that were added and of those that were removed.
 const RIGHTS_NAMED: usize = 4;
+/// Hexadecimal digits of a grant's ID that a sentence has.
+const GRANT_ID_SHOWN: usize = 16;
 /// Beginning of the name under which a record has a maintenance.
 const MAINTENANCE: &str = "maintenance/";
 
@@ -187,7 +189,9 @@ pub(super) fn governance_row(view: &View, table: &str, id: &[u8]) -> Part {
         ("settings", _) => "the config of access control".to_owned(),
         ("expired", _) => "a list of expired credentials".to_owned(),
         ("cluster ca", _) => "the CA of the cluster".to_owned(),
-        ("revocation", _) => "the revocation of a grant".to_owned(),
+        ("revocation", _) => {
+            format!("the revocation of the grant {}", &id[..id.floor_char_boundary(GRANT_ID_SHOWN)])
+        }
         (_, Some(name)) => format!("the {table} \"{name}\""),
         (_, None) => format!("the {table} {id}"),
     })

@@ -5,8 +5,8 @@
 use std::{collections::BTreeMap, fmt};
 
 use spine_core::{
-    Endpoint, InMaintenance, InstanceId, MeshEndpoints, OneConfigEntry, ReadableCallers, RegisteredCallers,
-    ServiceHealth, ServiceList, ServiceName, ServiceSummary, Status,
+    Endpoint, InstanceId, MeshEndpoints, OneConfigEntry, ReadableCallers, RegisteredCallers, ServiceHealth,
+    ServiceList, ServiceName, ServiceSummary, Status,
     mesh::SIDECAR_SUFFIX,
     stored::{ConfigKey, ConfigKind, DiscoveryChain},
 };
@@ -15,7 +15,7 @@ use super::{
     calls::{ConfiguredCalls, STEERING},
     unrouted::{self, Arrival, DeadEnd, XdsClient, whole},
 };
-use crate::{View, shares, shell};
+use crate::{View, shares, shell, status::Maintenances};
 
 /// Service that callers don't reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,14 +58,11 @@ pub fn all(
     datacenter: &str,
     list: &ServiceList,
     calls: &ConfiguredCalls,
+    maintenances: &Maintenances,
     focus: Option<&ServiceName>,
     mut budget: usize,
 ) -> Outages {
     let summaries: BTreeMap<_, _> = list.services.iter().map(|it| (it.name.folded(), it)).collect();
-    let mut drained = BTreeMap::<_, usize>::new();
-    for instance in view.ask(&InMaintenance).map_or_default(|answer| answer.value) {
-        *drained.entry(instance.service.name.folded()).or_default() += 1;
-    }
     let has_weight = |it: &ServiceSummary| it.weights.values().any(|weight| *weight > 0);
     let has_healthy_sidecar = |name: &ServiceName| {
         let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();
@@ -79,7 +76,7 @@ pub fn all(
         // Most services are judged by their summaries, without a read of their instances.
         let may_be_down = calls.steered.contains(name)
             || summary.is_none_or(|it| match it.count(Status::Critical) {
-                all if all == it.instances() => drained.get(name) >= Some(&all),
+                all if all == it.instances() => maintenances.count(name) >= all,
                 _ => !has_weight(it) || !has_healthy_sidecar(name) && caller.is_some(),
             });
         if !may_be_down {

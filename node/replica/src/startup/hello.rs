@@ -6,7 +6,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -62,6 +62,8 @@ struct HelloState {
     /// Cluster of this server, once its membership is durable here.
     cluster: RwLock<Option<ClusterMembership>>,
     peer_reports: PeerReports,
+    /// True while reports can't be stored. Peers repeat theirs, and only the first failure is logged.
+    is_disk_failing: AtomicBool,
     /// Feature level in force, as far as this server knows.
     rules: AtomicU32,
     links: Arc<Links>,
@@ -106,6 +108,7 @@ impl HelloService {
             founders,
             cluster: RwLock::default(),
             peer_reports,
+            is_disk_failing: AtomicBool::new(false),
             rules: AtomicU32::new(0),
             links,
             home,
@@ -271,6 +274,7 @@ impl HelloService {
         });
         match recorded.await {
             Ok(Ok(before)) => {
+                self.0.is_disk_failing.store(false, Ordering::Relaxed);
                 let remembered = self.0.peer_reports.get(node);
                 // The address counts only if it comes from the start that is remembered now.
                 if remembered.is_some_and(|remembered| remembered.boot == report.boot) {
@@ -279,7 +283,9 @@ impl HelloService {
                 Ok(before)
             }
             Ok(Err(error)) | Err(error) => {
-                tracing::error!(%error, peer = from.name, "can't store what a peer reported");
+                if !self.0.is_disk_failing.swap(true, Ordering::Relaxed) {
+                    tracing::error!(%error, peer = from.name, "can't store what a peer reported");
+                }
                 Err(Status::unavailable("this server's disk failed"))
             }
         }

@@ -20,6 +20,9 @@ pub(super) fn schedule(facts: &ClusterFacts) -> Vec<Finding> {
     else {
         return vec![Finding::unmeasured(CHECK, "no leader has reported them")];
     };
+    if upkeep.for_development && upkeep.backups.is_none() {
+        return vec![Finding::ok(CHECK, "a development server needs none")];
+    }
     if reports.iter().all(|(_, _, upkeep)| upkeep.backups.is_none()) {
         let local: Vec<_> =
             reports.iter().filter_map(|(name, _, upkeep)| Some((*name, upkeep.local_backups?))).collect();
@@ -36,7 +39,7 @@ pub(super) fn schedule(facts: &ClusterFacts) -> Vec<Finding> {
 fn without_destination(local: &[(&str, v1::BackupSchedule)]) -> Vec<Finding> {
     let text = if local.is_empty() { "none are scheduled" } else { "none is off the servers' machines" };
     let mut findings =
-        vec![Finding::warn(CHECK, "", text, "give all servers --backup-to: see docs/backups.md")];
+        vec![Finding::warn(CHECK, "", text, "give all servers --backup-to, with a directory or a bucket")];
     for (name, backups) in local {
         if let (Some(Status::Warning | Status::Critical), text) = assess(*backups) {
             findings.push(Finding::warn(

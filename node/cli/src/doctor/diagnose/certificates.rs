@@ -33,7 +33,7 @@ pub(super) fn expiry(facts: &ClusterFacts) -> Vec<Finding> {
                 "it should have renewed itself: read the server's log, and check its clock and its disk"
             } else {
                 manual.push(left);
-                "replace the file, and send the server SIGHUP: see docs/tls.md"
+                "replace the file, and send the server SIGHUP"
             };
             let which = format!("the certificate for {}", ports.join(", "));
             findings.push(match status {

@@ -12,7 +12,7 @@ pub(super) fn audiences(facts: &ClusterFacts) -> Vec<Finding> {
             "login",
             "",
             format!("the auth method {name:?} accepts JWTs that were issued for other services"),
-            "set BoundAudiences in its Config: see docs/login.md",
+            "set BoundAudiences in its Config",
         )
     };
     names.collect::<BTreeSet<_>>().into_iter().map(warn).collect()

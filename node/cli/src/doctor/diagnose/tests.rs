@@ -341,6 +341,15 @@ fn the_backups_of_the_leader_count() {
 }
 
 #[test]
+fn a_development_cluster_needs_no_backups() {
+    let mut facts = three();
+    for server in &mut facts.servers {
+        upkeep(|upkeep| (upkeep.backups, upkeep.for_development) = (None, true))(server);
+    }
+    assert_eq!(backups::schedule(&facts), [Finding::ok("backups", "a development server needs none")]);
+}
+
+#[test]
 fn backups_in_the_data_directories_are_not_enough() {
     let mut facts = three();
     for server in &mut facts.servers {

@@ -1,7 +1,10 @@
 //! Page of the newest changes: from the audit trail with their authors, or from the change log with those of
 //! health.
 
-use spine_core::{GovernanceStatus, Index, NewestAuditRecords, NewestEvents, NewestRows, access::Mode};
+use spine_core::{
+    GovernanceStatus, Index, NewestAuditRecords, NewestEvents, NewestRows,
+    access::{CredentialId, Mode},
+};
 use spine_registry::history::{self, Described};
 
 use super::{
@@ -38,9 +41,13 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         let records = visit.ask(&NewestAuditRecords { before })?;
         first_page(&records, |record| {
             let change = history::of_record(&visit.view, record);
-            // A sentence names only the first items, and no ID of a token.
+            // A sentence names only the first items, and no ID of its author's credential.
             let names = record.items.iter().map(|item| readable(&item.name));
-            let further: Vec<_> = names.chain([record.author.principal.to_string()]).collect();
+            let grants = record.author.credentials.iter().filter_map(|credential| match credential {
+                CredentialId::Grant(id) => Some(hex::encode(id)),
+                _ => None,
+            });
+            let further: Vec<_> = names.chain(grants).chain([record.author.principal.to_string()]).collect();
             is_found(&change, &further).then(|| {
                 let mut item = changes::item(visit, &change);
                 let author = &record.author;

@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, slice};
 
 use spine_core::{
-    Check, Command, Deregister, Endpoint, Index, InstanceHealth, InstanceKey, MeshEndpoints, Scope,
-    ServiceName, Target,
+    Check, Command, Deregister, Endpoint, Index, InstanceHealth, InstanceKey, IsServersOwn, MeshEndpoints,
+    Scope, ServiceName, Target,
     access::{Access, Need, Resource},
 };
 use spine_registry::{effects, history, status::InstanceWithSidecar};
@@ -183,7 +183,13 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
     let may_remove = owners
         .iter()
         .any(|(kind, name)| visit.view.allows_protected(&Need::named(Access::Write, *kind, name)));
-    if matches!(visit.path, PagePath::Deregister(..)) {
+    let is_servers_own = visit.ask(&IsServersOwn(key.clone()))?;
+    if matches!(visit.path, PagePath::Deregister(..)) && is_servers_own {
+        page.blocks.push(Block::Notice(format!(
+            "This instance is the server itself. It ends with: spine members remove {}",
+            key.node
+        )));
+    } else if matches!(visit.path, PagePath::Deregister(..)) {
         let item = format!("{}/{}", key.node.as_str().to_ascii_lowercase(), key.id);
         let managed = may_remove.then(|| repair::managed_warning(visit, "external-service", &item));
         page.blocks.extend(managed.flatten().map(Block::Notice));
@@ -196,7 +202,8 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
     } else {
         page.actions = drain_buttons(visit, &endpoint);
         page.actions.extend(
-            may_remove.then(|| button("Deregister…", PagePath::Deregister(name.clone(), key.clone()))),
+            (may_remove && !is_servers_own)
+                .then(|| button("Deregister…", PagePath::Deregister(name.clone(), key.clone()))),
         );
         parts::checks(&mut page, visit, endpoint.checks.iter().collect());
         page.heading("Timeline");

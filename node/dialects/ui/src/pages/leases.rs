@@ -126,6 +126,7 @@ pub(super) fn one(visit: &Visit, id: LeaseId) -> PageResult {
         ("Session ID", terms.map(|_| text(session_id(id))).into()),
         ("Node", node(&lease).into()),
         ("TTL", lease.ttl.map(duration).into()),
+        ("Remaining when this page was loaded", usage.remaining.map(duration).into()),
         ("Ends with checks", terms.iter().flat_map(|terms| terms.checks()).map(|check| tag(check.id)).into()),
         ("Locked keys at its end", text(if deletes { "deleted" } else { "released" }).into()),
         ("Lock delay", terms.map(|terms| text(terms.lock_delay)).into()),

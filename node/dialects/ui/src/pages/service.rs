@@ -146,11 +146,14 @@ fn verdict(visit: &Visit, tally: Tally, instances: &[InstanceWithSidecar<'_>]) -
         return Verdict { status: Some(status), headline: headline.to_owned(), detail: text(detail).into() };
     };
     let condition = worst.condition(visit.maintenances());
-    let verb = match (condition, tally.count(condition)) {
-        (Condition::Warning, 1) => "has a",
-        (Condition::Warning, _) => "have a",
-        (_, 1) => "is",
-        _ => "are",
+    let is_of_sidecars = condition.is_failure()
+        && instances.iter().all(|instance| visit.condition(instance.endpoint) != condition);
+    let (have, be) = if tally.count(condition) == 1 { ("has", "is") } else { ("have", "are") };
+    let predicate = match condition {
+        Condition::Warning if is_of_sidecars => format!("{have} a sidecar with a warning"),
+        Condition::Critical if is_of_sidecars => format!("{have} a critical sidecar"),
+        Condition::Warning => format!("{have} a warning"),
+        _ => format!("{be} {}", condition.after_number()),
     };
     let culprit =
         worst.sidecar.filter(|_| visit.condition(worst.endpoint) != condition).unwrap_or(worst.endpoint);
@@ -159,7 +162,7 @@ fn verdict(visit: &Visit, tally: Tally, instances: &[InstanceWithSidecar<'_>]) -
     let all = counted(tally.total(), "instance");
     Verdict {
         status: Some(tally.condition()),
-        headline: format!("{} of {all} {verb} {}", tally.count(condition), condition.after_number()),
+        headline: format!("{} of {all} {predicate}", tally.count(condition)),
         detail: [instance_link(culprit)].into_iter().chain(check.0).chain(remedy).collect(),
     }
 }

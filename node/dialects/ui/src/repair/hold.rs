@@ -38,7 +38,6 @@ pub(super) fn plan(visit: &Visit) -> Result<Plan, Error> {
                 [service_link(name), text(format!("keeps {kept} of {}.", counted(listed.len(), "instance")))]
                     .into(),
             );
-            warnings.extend((kept == 0).then(|| format!("{name} will have no healthy instance.")));
         }
     }
     if critical.is_restricted || nearby.is_restricted || held.len() > UI_ROWS_MAX {

@@ -125,12 +125,14 @@ fn an_overview_counts_the_services_that_are_too_large_to_examine() {
     let view = server(case).local.newest_view(&Context::new(Dialect::Native));
     let list = view.ask(&spine_core::ServiceSummaries).unwrap().value;
     let calls = ConfiguredCalls::read(&view);
-    let examined =
-        outages::all(&view, "dc1", &list, &calls, None, spine_registry::limits::OUTAGE_INSTANCES_MAX);
+    let api = ServiceName::parse("api").unwrap();
+    let drained = spine_registry::status::Maintenances::read(&view);
+    let all = |focus, budget| outages::all(&view, "dc1", &list, &calls, &drained, focus, budget);
+    let examined = all(None, spine_registry::limits::OUTAGE_INSTANCES_MAX);
     assert_eq!((examined.found.len(), examined.unexamined), (1, 0));
-    let beyond = outages::all(&view, "dc1", &list, &calls, None, 2);
+    let beyond = all(None, 2);
     assert_eq!((beyond.found.len(), beyond.unexamined), (0, 1));
-    let focused = outages::all(&view, "dc1", &list, &calls, Some(&ServiceName::parse("api").unwrap()), 2);
+    let focused = all(Some(&api), 2);
     assert_eq!((focused.found.len(), focused.unexamined), (1, 0));
 }
 

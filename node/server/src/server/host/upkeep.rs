@@ -35,5 +35,6 @@ pub(super) fn report(schedule: &UpkeepSchedule, state: &State, metrics: &Metrics
         silent_hosts: silent.iter().take(SILENT_HOSTS_NAMED).map(ToString::to_string).collect(),
         silent_hosts_count: silent.len() as u64,
         lenient_definitions: Some(false),
+        for_development: upkeep.is_for_development,
     }
 }
