@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_mins(2);
 /// Time without progress after which it says why.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 const ADVICE: &str = "start the servers that are down, or remove those that are lost. The rotation goes on without this \
-                      command, and `spine rotate` waits again";
+                      command; run `spine rotate` again to follow it";
 
 /// Replace the cluster's CA and its sealing key, and shut out the servers that were removed. No server restarts.
 /// Run it again to continue after an interruption.
@@ -183,7 +183,7 @@ async fn wait(client: &Client, streams: &mut Streams<'_>) -> Result<v1::GetClust
     let (mut shown, mut since, mut is_explained) = (String::new(), Instant::now(), false);
     while since.elapsed() < PATIENCE {
         if since.elapsed() > STALLED_AFTER && !std::mem::replace(&mut is_explained, true) {
-            writeln!(streams.err, "note: this needs every server; {ADVICE}")?;
+            writeln!(streams.err, "note: still at step {shown}; {ADVICE}")?;
         }
         match client.identities().ca().await {
             Ok(keys) => match step(&keys) {

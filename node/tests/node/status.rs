@@ -89,7 +89,7 @@ fn all_commands_name_a_denied_call() {
     assert!(metrics.text().contains(r#"spine_findings{subject="services"} 1.0"#), "{}", metrics.text());
     member.fails("overview phot", 3, "did you mean photo?");
     assert!(member.run("intention write photo portal --allow").err.contains("operator bob"));
-    assert!(member.run("split portal v1=100").err.contains("operator bob"));
+    assert!(member.run("kv put portal/x 1").err.contains("operator bob"));
 
     member.succeeds(remedy.trim_start_matches("spine "));
     assert!(member.succeeds("overview photo").out.contains("no problem is known"));

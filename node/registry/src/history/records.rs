@@ -128,6 +128,11 @@ fn plain(view: &View, record: &AuditRecord, item: &ChangedItem) -> Clause {
         }
         ItemKind::Server => (or_removed("updated"), named("the server", node())),
         ItemKind::CaRoot => ("changed", vec![text("the CA of the mesh")]),
+        ItemKind::Governance
+            if let Some(id) = name.strip_prefix("revocation/").filter(|_| !item.is_removed) =>
+        {
+            ("revoked", vec![text(grant(id))])
+        }
         ItemKind::Governance => {
             let (table, id) = name.split_once('/').unwrap_or((&name, ""));
             let recorded =
@@ -189,12 +194,14 @@ pub(super) fn governance_row(view: &View, table: &str, id: &[u8]) -> Part {
         ("settings", _) => "the config of access control".to_owned(),
         ("expired", _) => "a list of expired credentials".to_owned(),
         ("cluster ca", _) => "the CA of the cluster".to_owned(),
-        ("revocation", _) => {
-            format!("the revocation of the grant {}", &id[..id.floor_char_boundary(GRANT_ID_SHOWN)])
-        }
+        ("revocation", _) => format!("the revocation of {}", grant(&id)),
         (_, Some(name)) => format!("the {table} \"{name}\""),
         (_, None) => format!("the {table} {id}"),
     })
+}
+
+fn grant(id: &str) -> String {
+    format!("the grant {}", &id[..id.floor_char_boundary(GRANT_ID_SHOWN)])
 }
 
 fn first(record: &AuditRecord, kind: ItemKind) -> Option<&ChangedItem> {

@@ -144,7 +144,9 @@ pub(super) fn backups(upkeep: Option<&Upkeep>, server: &NodeStatus) -> Finding {
     let leader = server.leader.as_ref().map_or_default(|name| format!(", {name},"));
     let (status, text) = match (upkeep.backups, server.role == Role::Leader) {
         (Some(backups), true) => backups.assess(),
-        (None, _) if upkeep.is_for_development => (None, "none are scheduled (--backup-to)".into()),
+        (None, _) if upkeep.is_for_development => {
+            (Some(Status::Passing), "a development server needs none".into())
+        }
         (None, true) => (Some(Status::Warning), "none are scheduled (--backup-to)".into()),
         (Some(Backups { every, .. }), false) => {
             (None, format!("one is due every {}; only the leader{leader} knows the newest", span(every)))
