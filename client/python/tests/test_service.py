@@ -148,3 +148,20 @@ def test_nothing_told_is_not_the_same_as_nobody_there(service: Service) -> None:
     service.learn([])
     with pytest.raises(NotFound, match="no instance of 'photo' is registered"):
         service.choose()
+
+
+def test_a_call_reads_no_other_instance_until_something_changes(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service.learn([instance(port) for port in range(1000)])
+    call(service)
+    read = []
+    monkeypatch.setattr(Instance, "passing", property(lambda self: read.append(self) is None))
+    for _ in range(10):
+        call(service)
+        service.choose()
+    assert read == []
+
+    service.learn_shares({})
+    service.choose()
+    assert len(read) == 1000

@@ -95,15 +95,12 @@ def _origin(url: SplitResult) -> tuple[str, str | None, int]:
 def attempts(service: Service, scheme: str, errors: Errors) -> Iterator[Attempt]:
     """Yields an attempt for one instance after the other, and then raises the error of the last one."""
     tried: list[Attempt] = []
-
-    def accepts(url: str) -> bool:
-        return (scheme != "https" or url.startswith("https://")) and all(url != each.url for each in tried)
-
-    if not any(accepts(instance.url) for instance in service.instances()) and service.instances():
+    prefix = "https://" if scheme == "https" else ""
+    if service.instances() and not any(instance.url.startswith(prefix) for instance in service.instances()):
         raise SpineError(f"no instance of {service.name!r} has an https:// URL, so the request wasn't sent")
     while len(tried) < _ATTEMPTS_MAX:
         try:
-            call = service._begin(None, accepts)
+            call = service._begin(None, prefix, {each.url for each in tried})
         except SpineError:
             if not tried:
                 raise

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Sequence
+from itertools import accumulate
 
 from .exceptions import CircuitOpen, Hidden, NotFound
 from .instance import Instance, failed_threshold
@@ -49,9 +50,23 @@ def sharing(instances: Sequence[Instance]) -> Sequence[Instance]:
     return [instance for instance in instances if instance.weight] or instances
 
 
+class WeightedChoice:
+    """Instances that `sharing` returned, ready for any number of draws."""
+
+    def __init__(self, instances: Sequence[Instance]) -> None:
+        """Adds their weights up, so that a draw is a binary search."""
+        self._instances = instances
+        self._sums = list(accumulate(instance.weight for instance in instances))
+
+    def __len__(self) -> int:
+        """Returns the number of instances."""
+        return len(self._instances)
+
+    def draw(self) -> Instance:
+        """Chooses one at random, in proportion to their weights."""
+        return random.choices(self._instances, cum_weights=self._sums if self._sums[-1] else None)[0]
+
+
 def choose(instances: Sequence[Instance]) -> Instance:
     """Chooses one of the instances that `sharing` returned, at random and in proportion to their weights."""
-    weights = [instance.weight for instance in instances]
-    if not any(weights):
-        return random.choice(instances)
-    return random.choices(instances, weights)[0]
+    return WeightedChoice(instances).draw()

@@ -6,16 +6,16 @@ Pure except for a lock. The I/O is in `Resolver`, which exists for threads and f
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 from . import split
 from ._log import LOGGER as _LOGGER
 from ._process import PerProcess as _PerProcess
-from .balancer import choose, of_version, passing, sharing
+from .balancer import WeightedChoice, of_version, passing, sharing
 from .breaker import Breaker, BreakerPolicy
 from .exceptions import CircuitOpen, NonePasses, SpineError, Unavailable
 from .instance import Instance
@@ -46,6 +46,13 @@ class _Call:
     began: float
 
 
+class _Candidates(NamedTuple):
+    """Instances that have a share of the calls, by the state of their breakers."""
+
+    closed: WeightedChoice
+    opened: Sequence[Instance]
+
+
 class Service:
     """Instances of one service, and their circuit breakers. May be shared by threads."""
 
@@ -63,8 +70,8 @@ class Service:
         self._trouble: SpineError | None = None
         self._visibility = Visibility.ALL
         self._shares: split.Shares = {}
-        # Healthy instances with their weights under the shares. `None` until a lookup needs them.
-        self._sharing: Sequence[Instance] | None = None
+        # By the version, and the beginning of the URLs. Emptied when instances or shares change, or a breaker switches.
+        self._cached: dict[tuple[str | None, str], _Candidates] = {}
 
     def learn(self, instances: Sequence[Instance], visibility: Visibility = Visibility.ALL, link_age: int = 0) -> None:
         """Replaces the known instances by those that the registry returned, from a copy of this age."""
@@ -77,17 +84,15 @@ class Service:
                 is_back = key in failing and instance.passing
                 known = None if is_back else self._breakers.get(key)
                 breakers[key] = known or Breaker(self._policy)
-            # In one step, so that a fork sees both or neither.
-            self._instances, self._breakers = tuple(instances), breakers
+            # In one step, so that a fork sees all or none.
+            self._instances, self._breakers, self._cached = tuple(instances), breakers, {}
             self._visibility = visibility
             self._trouble = Unavailable(f"the link is down: its copy is {link_age} s old") if link_age else None
-            self._sharing = None
 
     def learn_shares(self, shares: split.Shares) -> None:
         """Replaces the shares of the versions, which hold for the calls that name no version."""
         with self._lock:
-            self._shares = shares
-            self._sharing = None
+            self._shares, self._cached = shares, {}
 
     def lost(self, trouble: SpineError) -> None:
         """Records a failed request to the registry. The last known instances remain in use."""
@@ -116,7 +121,7 @@ class Service:
         """
         with self._lock:
             closed, opened = self._candidates(version)
-            return choose(closed) if closed else self._awaiting_probe(opened, all_open=True) or self._raise_open()
+            return closed.draw() if closed else self._awaiting_probe(opened, all_open=True) or self._raise_open()
 
     @contextmanager
     def call(self, version: str | None = None) -> Iterator[str]:
@@ -141,14 +146,14 @@ class Service:
     def _has_list(self) -> bool:
         return self._instances is not None
 
-    def _begin(self, version: str | None, accepts: Callable[[str], bool] = lambda _: True) -> _Call:
-        """Chooses an instance whose URL `accepts` allows. The caller must pass the call to `_end`."""
+    def _begin(self, version: str | None, prefix: str = "", tried: Collection[str] = ()) -> _Call:
+        """Chooses an instance whose URL has `prefix`, and isn't in `tried`. The caller must pass the call to `_end`."""
         with self._lock:
-            (closed, opened), now = self._candidates(version, accepts), self._clock()
+            (closed, opened), now = self._candidates(version, prefix, tried), self._clock()
             if instance := self._awaiting_probe(opened, all_open=not closed):
                 self._breaker_of(instance).probe(now, all_open=not closed)
             else:
-                instance = choose(closed) if closed else self._raise_open()
+                instance = closed.draw() if closed else self._raise_open()
             breaker = self._breaker_of(instance)
             return _Call(instance.url, breaker, breaker.period, now)
 
@@ -164,6 +169,8 @@ class Service:
             else:
                 call.breaker.abandoned(call.period)
             is_closed = call.breaker.is_closed
+            if is_closed != was_closed:
+                self._cached = {}
         if was_closed and not is_closed:
             _LOGGER.warning("%r at %s gets no calls until it works again: its last ones failed", self.name, call.url)
         elif is_closed and not was_closed:
@@ -184,22 +191,21 @@ class Service:
     def _healthy(self, version: str | None) -> Sequence[Instance]:
         instances = self._known_instances()
         healthy = passing(self.name, of_version(self.name, instances, version, self._visibility), NonePasses)
-        if version is not None or not self._shares:
-            return healthy
-        if self._sharing is None:
-            self._sharing = split.apply(self._shares, healthy, instances)
-        return self._sharing
+        return split.apply(self._shares, healthy, instances) if version is None and self._shares else healthy
 
-    def _candidates(
-        self, version: str | None, accepts: Callable[[str], bool] = lambda _: True
-    ) -> tuple[list[Instance], list[Instance]]:
-        """Returns the instances that have a share of the calls: those with a closed breaker, and the others."""
+    def _candidates(self, version: str | None, prefix: str = "", tried: Collection[str] = ()) -> _Candidates:
+        """Returns the instances that have a share of the calls. Only a retry reads all of them."""
+        if not tried and (cached := self._cached.get((version, prefix))):
+            return cached
         closed: list[Instance] = []
         opened: list[Instance] = []
         for instance in sharing(self._healthy(version)):
-            if accepts(instance.url):
+            if instance.url.startswith(prefix) and instance.url not in tried:
                 (closed if self._breaker_of(instance).is_closed else opened).append(instance)
-        return closed, opened
+        candidates = _Candidates(WeightedChoice(closed), opened)
+        if not tried:
+            self._cached[version, prefix] = candidates
+        return candidates
 
     def _awaiting_probe(self, opened: Sequence[Instance], *, all_open: bool) -> Instance | None:
         """Returns the instance whose probe has been due longest, so that rare calls probe each in turn."""
