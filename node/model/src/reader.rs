@@ -78,16 +78,26 @@ impl Reader {
     /// Reads a parsed value without its wrong fields, and returns an error for each, in the order of the lines.
     /// The value is `None` if it can't do without one of them.
     pub fn read_all<T: DeserializeOwned>(self, node: &Node) -> (Option<(T, Ignored)>, Vec<Error>) {
+        let mut value = None;
+        let (ignored, errors) =
+            self.read_in_passes(&mut |reading| reading.read(node).map(|it| value = Some(it)));
+        (value.zip(ignored), errors)
+    }
+
+    fn read_in_passes(
+        self,
+        pass: &mut dyn FnMut(&Reading<'_>) -> Result<(), Error>,
+    ) -> (Option<Ignored>, Vec<Error>) {
         let mut errors = Vec::new();
         let mut skipped = Vec::new();
         // Serde gives up at the first wrong value. So each one costs another pass, which skips it.
-        let (value, unknown) = loop {
+        let (ignored, unknown) = loop {
             let findings = RefCell::new(Findings { unknown: Some(Vec::new()), ..Findings::default() });
             let reading = Reading { reader: self, skipped: &skipped, findings };
-            let result = reading.read(node);
+            let result = pass(&reading);
             let Findings { ignored, unknown, wrong } = reading.findings.into_inner();
             match result {
-                Ok(value) => break (Some((value, ignored)), unknown),
+                Ok(()) => break (Some(ignored), unknown),
                 Err(error) => errors.push(error),
             }
             if wrong.is_empty() || errors.len() == limits::WRONG_VALUES_MAX {
@@ -97,7 +107,7 @@ impl Reader {
         };
         errors.extend(unknown.into_iter().flatten());
         errors.sort_by_key(|error| error.line);
-        (value, errors)
+        (ignored, errors)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Threads for requests that compile something: regular expressions, filters and long discovery chains. That
 //! may take a second, for which the threads that serve all clients must not wait.
 
-use std::{fmt, sync::LazyLock, time::Duration};
+use std::{any::Any, fmt, sync::LazyLock, time::Duration};
 
 use bytes::Bytes;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
@@ -106,7 +106,13 @@ pub async fn run_in_turn<T: Send + 'static>(
     turn: impl Send + 'static,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    let done = tokio::task::spawn_blocking(move || (work(), turn).0).await;
+    let result = run_blocking(Box::new(move || Box::new((work(), turn).0))).await;
+    *result.downcast().expect("it is the result of `work`")
+}
+
+/// Has no type parameter, because tokio's task would be compiled for each caller.
+async fn run_blocking(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Box<dyn Any + Send> {
+    let done = tokio::task::spawn_blocking(work).await;
     match done.map_err(JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),

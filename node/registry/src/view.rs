@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Answer, Index, Query, Revision, SecretVersion, State, Topic, WallTime,
-    access::{AccessSettings, Decision, Need, Secrecy},
+    access::{AccessSettings, Decision, Need, Reader, Secrecy},
     audit::SecretRead,
 };
 
@@ -91,7 +91,7 @@ impl View {
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at
     /// all, and those of [`in_link`](Self::in_link).
     pub fn ask<Q: Query>(&self, query: &Q) -> Result<Answer<Q::Value>, Error> {
-        let rights = self.access.reading(&self.state, &self.cx, query);
+        let rights = self.access.reading(&self.state, &self.cx, query.secrecy());
         let mut answer = self.at_source(query, |query| match &rights {
             None => Ok(query.ask(&self.state)),
             Some(rights) => rights.ask(query, &self.state),
@@ -107,7 +107,10 @@ impl View {
     }
 
     fn note_future_refusal<Q: Query>(&self, query: &Q, interest: &[Topic]) {
-        self.access.note_future_reads(&self.state, (&self.cx).into(), query, interest);
+        if query.secrecy() == Secrecy::Governed && self.state.awaits_public_discovery() {
+            let refusal = &|state: &State, reader: &Reader<'_>| query.ask_as(state, reader).err();
+            self.access.note_future_reads(&self.state, (&self.cx).into(), refusal, interest);
+        }
     }
 
     /// Answers a query without the value, to see if there is something new.
@@ -122,7 +125,7 @@ impl View {
 
     /// Checks the sender's credential for a query, for answers that several senders share.
     pub fn reader<Q: Query>(&self, query: &Q) -> Result<CheckedReader<'_>, Error> {
-        let rights = self.access.reading(&self.state, &self.cx, query);
+        let rights = self.access.reading(&self.state, &self.cx, query.secrecy());
         if let Some(rights) = &rights {
             rights.check(&self.state)?;
         }
@@ -232,7 +235,7 @@ impl View {
     /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a
     /// query.
     pub(crate) fn rights_topic<Q: Query>(&self, query: &Q) -> Option<Topic> {
-        let rights = self.access.reading(&self.state, &self.cx, query);
+        let rights = self.access.reading(&self.state, &self.cx, query.secrecy());
         rights.map(|rights| rights.topic())
     }
 

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use similar::{DiffOp, DiffTag, TextDiff};
+use similar::{DiffOp, DiffTag};
 use spine_core::health::without_password;
+use tokio::time::Instant;
 
 use super::{item::Kind, plan::Step};
 use crate::limits::DIFF_TIME_MAX;
@@ -141,7 +142,7 @@ pub(crate) fn changed_lines(old: &str, new: &str) -> Vec<String> {
     let changes = if old.len().max(new.len()) > COMPARED_MAX {
         vec![DiffOp::Replace { old_index: 0, old_len: old.len(), new_index: 0, new_len: new.len() }]
     } else {
-        TextDiff::configure().timeout(DIFF_TIME_MAX).diff_slices(&old, &new).ops().to_vec()
+        spine_ui::line_changes(&old, &new, Some((Instant::now() + DIFF_TIME_MAX).into_std()))
     };
     let shown = |sign, line: &str| format!("{sign}   {}", line.trim_end_matches('\n').replace('\t', "    "));
     let mut lines = Vec::new();

@@ -1,6 +1,11 @@
 //! Lines in which two versions of a value differ.
 
-use similar::{Algorithm, DiffTag};
+use std::time::Instant;
+
+use similar::{
+    DiffOp, DiffTag,
+    algorithms::{Capture, Compact, Replace, myers},
+};
 
 use crate::{limits, pages::excerpt};
 
@@ -43,11 +48,11 @@ pub(super) fn between(old: &str, new: &str) -> Option<Vec<DiffLine>> {
         }
     }
     let mut lines = Vec::new();
-    for hunk in similar::group_diff_ops(similar::capture_diff_slices(Algorithm::Myers, &old, &new), CONTEXT) {
+    for hunk in similar::group_diff_ops(line_changes(&old, &new, None), CONTEXT) {
         if !lines.is_empty() {
             lines.push(DiffLine::Kept("…".to_owned()));
         }
-        for (tag, before, after) in hunk.iter().map(similar::DiffOp::as_tag_tuple) {
+        for (tag, before, after) in hunk.iter().map(DiffOp::as_tag_tuple) {
             let before = before.map(|at| excerpt(old[at]));
             let added = after.map(|at| DiffLine::Added(excerpt(new[at])));
             match tag {
@@ -71,6 +76,14 @@ fn cut(mut lines: Vec<DiffLine>, shown: usize) -> Vec<DiffLine> {
         lines.push(DiffLine::Kept(format!("… and {more} more")));
     }
     lines
+}
+
+/// Changes from some lines to others. After the deadline, the rest counts as replaced.
+pub fn line_changes(old: &[&str], new: &[&str], deadline: Option<Instant>) -> Vec<DiffOp> {
+    // The library's usual functions choose among all its algorithms, which adds megabytes of code.
+    let mut changes = Compact::new(Replace::new(Capture::new()), old, new);
+    let Ok(()) = myers::diff_deadline_raw(&mut changes, old, 0..old.len(), new, 0..new.len(), deadline);
+    changes.into_inner().into_inner().into_ops()
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ use axum::{
 use spine_core::Endpoint;
 use spine_registry::{Registry, fair::Turns, overview};
 
+pub use self::diff::line_changes;
 use self::{page::Page, path::PagePath, visit::Visit};
 
 /// Permits only scripts, styles and connections of this server, and forbids frames around the page.

@@ -1,5 +1,5 @@
 //! The `Deserializer` behind every reader. It knows the marker types of [`super`] by their names, which is all
-//! that serde tells it.
+//! that serde tells it. Its methods are compiled for each type that is read, so they leave their work to plain ones.
 
 use std::{cell::RefCell, iter, ptr, slice};
 
@@ -168,19 +168,51 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    fn visit_entries<'de, V: Visitor<'de>>(
+    /// Members of a structure with the fields `known`, sorted by their names.
+    fn fields(
         &self,
-        mut entries: Vec<Entry<'_>>,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+        known: &'static [&'static str],
+        expected: &dyn de::Expected,
+    ) -> Result<Vec<Entry<'a>>, Error> {
+        let (is_strict, has_blocks) = (self.reading.reader.is_strict(), self.reading.reader.has_blocks);
+        let members = match self.members(expected) {
+            Err(_) if !is_strict && self.last().node.says_nothing() => Vec::new(),
+            members => members?,
+        };
+        let mut entries: Vec<Entry<'_>> = Vec::with_capacity(members.len());
+        for member in members {
+            let Some(name) = known.iter().find(|name| is_same(name, &member.key)) else {
+                self.leave_out(member, known)?;
+                continue;
+            };
+            let entry = Entry::new(name, member);
+            if is_strict && !has_blocks && entries.iter().any(|before| before.name == *name) {
+                return Err(self
+                    .child(None, &[Entry { key: name, ..entry }])
+                    .locate(Error::new(ErrorKind::Repeated)));
+            }
+            if !matches!(member.value, Node::Scalar(Value::Null)) {
+                entries.push(entry);
+            }
+        }
+        Ok(self.sorted(entries))
+    }
+
+    /// Members of a map, sorted by their keys.
+    fn map_entries(&self, expected: &dyn de::Expected) -> Result<Vec<Entry<'a>>, Error> {
+        let entries = self.members(expected)?.into_iter().map(|member| Entry::new(&member.key, member));
+        Ok(self.sorted(entries.collect()))
+    }
+
+    fn sorted(&self, mut entries: Vec<Entry<'a>>) -> Vec<Entry<'a>> {
         // Of several spellings in a request, the last one in the order of their bytes counts.
         let has_blocks = self.reading.reader.has_blocks;
         entries.sort_by_key(|entry| (entry.name, if has_blocks { "" } else { entry.key }));
-        visitor.visit_map(Fields { source: self, rest: &entries, next: &[] })
+        entries
     }
 
     /// Elements of the lists. With `may_be_lone`, another value is an element itself.
-    fn elements(&self, may_be_lone: impl Fn(&Node) -> bool) -> Option<Elements<'_>> {
+    fn elements(&self, may_be_lone: &dyn Fn(&Node) -> bool) -> Option<Elements<'_>> {
         let mut elements = Vec::new();
         for entry in self.entries {
             let list = match entry.node {
@@ -292,38 +324,18 @@ impl<'de> Deserializer<'de> for Source<'_> {
         known: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let (is_strict, has_blocks) = (self.reading.reader.is_strict(), self.reading.reader.has_blocks);
-        let members = match self.members(&visitor) {
-            Err(_) if !is_strict && self.last().node.says_nothing() => Vec::new(),
-            members => members?,
-        };
-        let mut entries: Vec<Entry<'_>> = Vec::with_capacity(members.len());
-        for member in members {
-            let Some(name) = known.iter().find(|name| is_same(name, &member.key)) else {
-                self.leave_out(member, known)?;
-                continue;
-            };
-            let entry = Entry::new(name, member);
-            if is_strict && !has_blocks && entries.iter().any(|before| before.name == *name) {
-                return Err(self
-                    .child(None, &[Entry { key: name, ..entry }])
-                    .locate(Error::new(ErrorKind::Repeated)));
-            }
-            if !matches!(member.value, Node::Scalar(Value::Null)) {
-                entries.push(entry);
-            }
-        }
-        self.visit_entries(entries, visitor)
+        let entries = self.fields(known, &visitor)?;
+        visitor.visit_map(Fields { source: &self, rest: &entries, next: &[] })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let entries = self.members(&visitor)?.into_iter().map(|member| Entry::new(&member.key, member));
-        self.visit_entries(entries.collect(), visitor)
+        let entries = self.map_entries(&visitor)?;
+        visitor.visit_map(Fields { source: &self, rest: &entries, next: &[] })
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let Reader { has_blocks, is_weak, .. } = self.reading.reader;
-        match self.elements(|lone| is_weak || (has_blocks && matches!(lone, Node::Object(_)))) {
+        match self.elements(&|lone| is_weak || (has_blocks && matches!(lone, Node::Object(_)))) {
             Some(elements) => visitor.visit_seq(elements),
             None => self.deserialize_any(visitor),
         }
@@ -339,7 +351,7 @@ impl<'de> Deserializer<'de> for Source<'_> {
             return visitor.visit_newtype_struct(().into_deserializer());
         }
         let elements = match name {
-            "OneOrMany" => self.elements(|_| true),
+            "OneOrMany" => self.elements(&|_| true),
             "Repeatable" if !self.reading.reader.has_blocks => {
                 let rest = vec![Entry { key: "", ..self.last() }].into_iter().enumerate();
                 Some(Elements { source: &self, rest, is_lone: true })
@@ -413,28 +425,37 @@ struct Fields<'a> {
     next: &'a [Entry<'a>],
 }
 
-impl<'de> de::MapAccess<'de> for Fields<'_> {
-    type Error = Error;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
-        let Some(first) = self.rest.first() else { return Ok(None) };
+impl<'a> Fields<'a> {
+    fn next_name(&mut self) -> Option<&'a str> {
+        let first = self.rest.first()?;
         let count = self.rest.iter().take_while(|entry| entry.name == first.name).count();
         (self.next, self.rest) = self.rest.split_at(count);
         if !self.source.reading.reader.has_blocks {
             self.next = &self.next[count - 1..];
         }
-        seed.deserialize(first.name.into_deserializer()).map(Some)
+        Some(first.name)
+    }
+
+    /// Records that the values of the last key are wrong, unless a field within them is.
+    fn blame(&self, error: Error) -> Error {
+        let wrong = &mut self.source.reading.findings.borrow_mut().wrong;
+        if wrong.is_empty() {
+            wrong.extend(self.next.iter().map(|entry| ptr::from_ref(entry.node)));
+        }
+        self.source.child(None, self.next).locate(error)
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Fields<'_> {
+    type Error = Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
+        let Some(name) = self.next_name() else { return Ok(None) };
+        seed.deserialize(name.into_deserializer()).map(Some)
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
-        let source = self.source.child(None, self.next);
-        seed.deserialize(source).map_err(|error| {
-            let wrong = &mut source.reading.findings.borrow_mut().wrong;
-            if wrong.is_empty() {
-                wrong.extend(self.next.iter().map(|entry| ptr::from_ref(entry.node)));
-            }
-            source.locate(error)
-        })
+        seed.deserialize(self.source.child(None, self.next)).map_err(|error| self.blame(error))
     }
 }
 

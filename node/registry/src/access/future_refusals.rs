@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use parking_lot::Mutex;
 use spine_core::{
-    Query, State, Topic,
-    access::{Mode, Need, Reader, Secrecy},
+    State, Topic,
+    access::{Mode, Need, Reader},
 };
 
 use super::{AccessControl, Sender, principal, reading::NO_ROWS};
@@ -27,20 +27,17 @@ impl AccessControl {
         readers.iter().map(describe).collect()
     }
 
-    /// Notes the sender of a query with this interest, if it will be refused.
-    pub(crate) fn note_future_reads<Q: Query>(
+    /// Notes the sender of a query with this interest, if it will be refused. `refusal` asks the query.
+    pub(crate) fn note_future_reads(
         &self,
         state: &State,
         sender: Sender<'_>,
-        query: &Q,
+        refusal: &dyn Fn(&State, &Reader<'_>) -> Option<Need>,
         interest: &[Topic],
     ) {
-        if query.secrecy() != Secrecy::Governed || !state.awaits_public_discovery() {
-            return;
-        }
         let holder = self.holders.find(state, sender);
         let reader = Reader::new(Mode::All, principal(&holder).ok().map(|principal| &*principal.rules));
-        let refused = query.ask_as(&NO_ROWS, &reader).err();
+        let refused = refusal(&NO_ROWS, &reader);
         // Lists leave rows out instead. Many lookups wait for these two topics, although they show nothing private.
         let is_exact = |topic: &&Topic| !matches!(topic, Topic::All | Topic::ConfigEntries);
         let listed = interest.iter().filter(is_exact).filter_map(Topic::private_need);

@@ -21,10 +21,10 @@ static ANONYMOUS_ID: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
 pub(super) static NO_ROWS: LazyLock<State> = LazyLock::new(State::new);
 
 impl AccessControl {
-    /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read
+    /// Rights that restrict the answer to a query of this secrecy. `None` if everybody may read it, or the sender may read
     /// everything.
-    pub(crate) fn reading<Q: Query>(&self, state: &State, cx: &Context, query: &Q) -> Option<ReadRights<'_>> {
-        let (sender, settings, secrecy) = (Sender::from(cx), self.settings(state), query.secrecy());
+    pub(crate) fn reading(&self, state: &State, cx: &Context, secrecy: Secrecy) -> Option<ReadRights<'_>> {
+        let (sender, settings) = (Sender::from(cx), self.settings(state));
         if !settings.mode.restricts(secrecy) || sender.dialect.is_cluster() {
             return None;
         }
@@ -130,10 +130,7 @@ impl ReadRights<'_> {
         state: &State,
     ) -> Result<Answer<V>, Error> {
         self.check_credential(state)?;
-        let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
-        let is_public = self.anonymous.is_some() && self.secrecy == Secrecy::Discovery;
-        let reads_nothing = !is_public && !rules.is_some_and(|rules| allows_any(rules, Access::Read));
-        if !self.is_dry_run && (reads_nothing || query.is_large(state)) {
+        if !self.is_dry_run && (self.reads_nothing() || query.is_large(state)) {
             self.refuse_without_rows(query, state)?;
         }
         let reader = self.reader();
@@ -149,6 +146,12 @@ impl ReadRights<'_> {
             Ok(_) | Err(_) => query.ask(state),
         };
         Ok(self.with_rights(state, answer))
+    }
+
+    fn reads_nothing(&self) -> bool {
+        let is_public = self.anonymous.is_some() && self.secrecy == Secrecy::Discovery;
+        !is_public
+            && !principal(&self.holder).is_ok_and(|principal| allows_any(&principal.rules, Access::Read))
     }
 
     /// Refuses a query that would be refused even if there were no rows, without reading them.
@@ -199,18 +202,22 @@ impl ReadRights<'_> {
 
     /// Makes the answer depend on the sender's rights, so that a waiting query ends when they change.
     pub(crate) fn with_rights<T>(&self, state: &State, mut answer: Answer<T>) -> Answer<T> {
+        self.add_rights(state, &mut answer.index, &mut answer.interest);
+        answer
+    }
+
+    fn add_rights(&self, state: &State, index: &mut Index, interest: &mut Vec<Topic>) {
         if let Ok(principal) = principal(&self.holder) {
-            answer.index = answer.index.max(changed(state, principal));
+            *index = changed(state, principal).max(*index);
         }
-        answer.interest.push(self.topic());
+        interest.push(self.topic());
         if let Some(anonymous) = &self.anonymous {
-            answer.index = answer.index.max(changed(state, anonymous));
+            *index = changed(state, anonymous).max(*index);
             let topic = Topic::Rights(ANONYMOUS_ID.clone());
-            if answer.interest.last() != Some(&topic) {
-                answer.interest.push(topic);
+            if interest.last() != Some(&topic) {
+                interest.push(topic);
             }
         }
-        answer
     }
 
     fn reader(&self) -> Reader<'_> {

@@ -68,7 +68,7 @@ impl Rights {
         Ok(Self {
             revision: published.revision(),
             // Reading these tables needs rights in every mode in which rows or the secrets of checks do.
-            id: access.reading(state, &cx, &GovernanceTables).map(|rights| rights.id(state)),
+            id: access.reading(state, &cx, GovernanceTables.secrecy()).map(|rights| rights.id(state)),
             is_timely: !matches!(any_write.reason, Reason::Expired | Reason::NotYetValid),
             index: view.ask(&ListedRows::new(&[], Index(0)))?.index,
             expires: own.credential_expiry().into_iter().chain(view.credential_expiry()).min(),

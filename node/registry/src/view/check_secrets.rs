@@ -5,7 +5,7 @@
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
 use spine_core::{
-    Check, CheckKind, ServiceName, VisitChecks,
+    Check, CheckKind, CheckVisitor, ServiceName, VisitChecks,
     access::{Access, Need, Resource},
     health::without_password,
 };
@@ -15,6 +15,10 @@ use super::View;
 impl View {
     /// Leaves out of a value the secrets of the checks that the sender may not write.
     pub(crate) fn conceal<T>(&self, value: &mut T, visit: VisitChecks<T>) {
+        self.conceal_each(&mut |conceal| visit(value, conceal));
+    }
+
+    fn conceal_each(&self, visit: &mut dyn FnMut(&mut CheckVisitor<'_>)) {
         if self.shows_all_secrets() {
             return;
         }
@@ -27,7 +31,7 @@ impl View {
         let has_public_discovery = self.access_settings().has_public_discovery();
         let is_operator =
             LazyCell::new(|| self.explain(&Need::unnamed(Access::Read, Resource::Operator)).allowed);
-        visit(value, &mut |check, service| {
+        visit(&mut |check, service| {
             let hides_details = has_public_discovery && check.has_details() && !*is_operator;
             if !hides_details && !check.may_have_secrets() {
                 return;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use spine_core::{
-    Query, Rejection,
+    Query, Rejection, ServiceName,
     access::{Access, Need, Resource},
     link::{InLink, Links},
 };
@@ -50,18 +50,29 @@ impl View {
         read: impl FnOnce(&dyn Query<Value = V>) -> T,
     ) -> Result<T, Error> {
         let Some(link) = &self.link else { return Ok(read(query)) };
-        self.links().readable(link).map_err(Rejection::from)?;
+        let Some(query) = query.of_copies() else { return Err(self.unsupported_in(link)) };
+        self.check_link(link, query.service())?;
+        Ok(read(&InLink { link, query }))
+    }
+
+    /// Error for a query that copies can't answer.
+    fn unsupported_in(&self, link: &Arc<str>) -> Error {
         let unsupported =
             || Error::Unsupported("this read of a linked cluster; ask one of its own servers".into());
-        let query = query.of_copies().ok_or_else(unsupported)?;
+        self.check_link(link, None).err().unwrap_or_else(unsupported)
+    }
+
+    /// Checks that a link has a copy, and the service that a query names.
+    fn check_link(&self, link: &Arc<str>, service: Option<&ServiceName>) -> Result<(), Error> {
+        self.links().readable(link).map_err(Rejection::from)?;
         // Others get an empty list in any case, so that they don't learn which services the copy has.
-        if let Some(service) = query.service()
+        if let Some(service) = service
             && let Err(rejection) = self.links().check_known(link, service)
             && self.would_allow(&Need::named(Access::Read, Resource::Service, service.as_str()))
         {
             return Err(Rejection::from(rejection).into());
         }
-        Ok(read(&InLink { link, query }))
+        Ok(())
     }
 
     fn links(&self) -> &Links {

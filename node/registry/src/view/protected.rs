@@ -63,7 +63,7 @@ impl View {
         }
         // Reading these tables needs rights in every mode in which secrets do.
         let id = |cx: &Context| {
-            let rights = self.access.reading(&self.state, cx, &GovernanceTables)?;
+            let rights = self.access.reading(&self.state, cx, GovernanceTables.secrecy())?;
             rights.check(&self.state).ok().map(|()| rights.id(&self.state))
         };
         // A credential that isn't valid may read in the mode `writes`, and is shown no secret.
