@@ -57,7 +57,7 @@ enum Command {
 
 fn main() -> ExitCode {
     spine_cli::answer_watchdog();
-    spine_cli::answer_envoy();
+    spine_cli::answer_envoy(program::huge_pages::restore);
     let typed = match invitation::command_line() {
         Ok(typed) => typed,
         Err(error) => return fail(Exit::Error, &error).into(),
@@ -120,7 +120,10 @@ fn main() -> ExitCode {
         Command::Probe { url } => on_one_thread(async {
             probe::get(&url).await.map_or_else(|problem| fail(Exit::Error, &problem), |()| Exit::Ok)
         }),
-        Command::Client(command) => client(command),
+        Command::Client(command) => {
+            program::huge_pages::restore();
+            client(command)
+        }
     };
     exit.into()
 }

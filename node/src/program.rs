@@ -2,6 +2,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod dev;
+pub(crate) mod huge_pages;
 pub(crate) mod invitation;
 mod memory;
 pub(crate) mod restore;

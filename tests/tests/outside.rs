@@ -233,7 +233,7 @@ impl NewCrate {
     fn cargo(&self, arguments: &[&str]) -> String {
         let mut cargo = cargo();
         cargo.args(arguments).env("CARGO_TARGET_DIR", shared_target());
-        for flags in ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "HOST_CFLAGS", "TARGET_CFLAGS"] {
+        for flags in ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"] {
             cargo.env_remove(flags);
         }
         self.run(&mut cargo)

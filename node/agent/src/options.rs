@@ -114,7 +114,7 @@ pub struct Options {
         value_parser = BoolishValueParser::new(),
         help_heading = SERVICES
     )]
-    enable_local_script_checks: bool,
+    pub enable_local_script_checks: bool,
     /// Networks that health probes may reach. Link-local addresses and cloud metadata services are always
     /// denied [default: all others]
     #[arg(

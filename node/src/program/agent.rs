@@ -10,6 +10,9 @@ use super::{fail, on_one_thread, raise_open_files, signals};
 pub(crate) fn run(options: spine_agent::Options) -> Exit {
     let level = options.log_level;
     let format = options.log_format;
+    if options.enable_local_script_checks {
+        super::huge_pages::restore();
+    }
     let settings = match options.resolve() {
         Ok(settings) => settings,
         Err(error) => return fail(Exit::Usage, &error),

@@ -32,6 +32,7 @@ pub(crate) fn command_line() -> io::Result<Vec<OsString>> {
     };
     // Without `/proc`, the program is found as the shell has found it.
     let program = env::current_exe().map_or_else(|_| words[0].clone(), OsString::from);
+    super::huge_pages::restore();
     let error = Command::new(program).arg0(&words[0]).args(&words[1..]).env(VARIABLE, invitation).exec();
     let problem = format!("can't hide the invitation from other users ({error}); give it in {VARIABLE}");
     Err(io::Error::other(problem))

@@ -81,11 +81,6 @@ pub(super) fn print_settings(config: &Config, server: &Server) {
             "  build            not optimized, and so slow; for speed: cargo install --locked --path node"
         );
     }
-    if super::memory::packs_large_blocks() {
-        println!(
-            "  build            large values can exceed --memory-limit; build with CFLAGS=-DMI_ENABLE_LARGE_PAGES=0"
-        );
-    }
 }
 
 /// Describes the requests that need a credential in the cluster.

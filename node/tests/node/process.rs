@@ -22,6 +22,8 @@ use spine_testbed::{
     wait,
 };
 
+use crate::support::user::User;
+
 /// Time limit for a line of output or an orderly stop, on a loaded machine.
 const PATIENCE: Duration = Duration::from_mins(2);
 
@@ -91,6 +93,17 @@ fn an_empty_server_keeps_little_memory() {
 }
 
 #[test]
+fn a_server_has_no_huge_pages_and_a_users_program_keeps_them() {
+    let flag =
+        |status: &str| status.lines().find(|line| line.starts_with("THP_enabled:")).unwrap().to_owned();
+    let flag_of = |process: &str| flag(&fs::read_to_string(format!("/proc/{process}/status")).unwrap());
+    let user = User::new();
+    let server = user.founds();
+    assert_eq!(flag_of(&server.process.id().unwrap().to_string()), "THP_enabled:\t0");
+    assert_eq!(flag(&user.succeeds("lock job -- cat /proc/self/status").out), flag_of("self"));
+}
+
+#[test]
 fn consuls_command_line_starts_a_server_that_fills_no_files_in_advance() {
     let directory = tempfile::tempdir().unwrap();
     let words = ["agent", "-dev", "-ui", "-dns-port", "-1", "--etcd-addr=off"];
@@ -100,7 +113,6 @@ fn consuls_command_line_starts_a_server_that_fills_no_files_in_advance() {
     server.out_line("agent: Consul agent running!");
     let advice = "cargo install --locked --path node";
     assert_eq!(server.process.output().contains(advice), env!("BUILD_OPT_LEVEL") == "0");
-    assert!(!server.process.output().contains("CFLAGS"), "the build has the flag for mimalloc");
     // Only root may read a server's `/proc/PID/io`.
     let usage = Command::new("du").args(["-sk", data]).output().unwrap();
     let kib: u64 = String::from_utf8_lossy(&usage.stdout).split('\t').next().unwrap().parse().unwrap();

@@ -173,10 +173,10 @@ pub(crate) fn misplaced(source: &Source) -> Vec<String> {
     found
 }
 
-/// The only files that may have unsafe code: for ioctl and unshare, for one function of the allocator, and for
+/// The only files that may have unsafe code: for ioctl and unshare, for a constructor before the allocator, and for
 /// `TCP_INFO`. These have no safe form.
 const UNSAFE: [&str; 3] =
-    ["tests/testbed/src/sys.rs", "node/src/program/memory.rs", "node/net/src/contact.rs"];
+    ["tests/testbed/src/sys.rs", "node/src/program/huge_pages.rs", "node/net/src/contact.rs"];
 
 /// Unsafe code in other files.
 pub(crate) fn unsafety(source: &Source) -> Vec<String> {

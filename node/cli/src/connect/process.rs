@@ -30,9 +30,10 @@ const VERSION_WITHIN: Duration = Duration::from_secs(2);
 static IS_OFFERED: AtomicBool = AtomicBool::new(false);
 
 /// Replaces the program with Envoy, if it was started for that. Only a child itself can ask to be killed with its
-/// parent, so Envoy is started through this. A program calls it before it reads its command line.
+/// parent, so Envoy is started through this. A program calls it before it reads its command line. `prepare` runs
+/// just before Envoy.
 #[expect(clippy::print_stderr, reason = "this is a process of its own, without a command")]
-pub fn answer_envoy() {
+pub fn answer_envoy(prepare: fn()) {
     IS_OFFERED.store(true, Ordering::Relaxed);
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     let [first, parent, program, rest @ ..] = &arguments[..] else { return };
@@ -43,6 +44,7 @@ pub fn answer_envoy() {
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     // The parent may have ended before that.
     if getppid().is_some_and(|id| parent.to_str() == Some(&id.as_raw_nonzero().to_string())) {
+        prepare();
         let error = std::process::Command::new(program).args(rest).exec();
         eprintln!("error: can't run {}: {error}", program.display());
     }

@@ -61,8 +61,6 @@ impl Build<'_> {
         cargo.args(["rustc", "--profile=packaged", "--locked", PACKAGE, "--bin=spine"]);
         // With a target, build scripts and macros don't get the flags.
         cargo.args(["--target", host, "--config", &format!("build.rustflags={flags:?}")]);
-        // The user's values would replace the flag for mimalloc in `.cargo/config.toml`.
-        cargo.env_remove("HOST_CFLAGS").env_remove("TARGET_CFLAGS");
         output(cargo.arg("--").args(last).current_dir(self.root))?;
         Ok(self.target.join(host).join("packaged/spine"))
     }
