@@ -26,7 +26,7 @@ use crate::{
     call::Api,
     encoding::{Encoding, to_json},
     limits,
-    messages::{Deframer, Requests, in_task, once_there_is_room},
+    messages::{Deframer, Requests, in_task},
     methods::{MethodId, Shape},
     status::{CallError, Result},
 };
@@ -84,8 +84,8 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
         return Ok(text.into());
     }
     let client = responses.cx.as_ref().map_or(Client::Others, |cx| Client::of(&*api.registry, cx));
+    let hold_back = responses.hold_back();
     let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX, None);
-    let memory = api.memory().clone();
     let texts = messages
         .and_then(move |message| streamed_json(api.clone(), client.clone(), output.clone(), message))
         .boxed();
@@ -96,10 +96,10 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
             Err(CallError(status)) => (stream_error(&status).into_bytes(), None),
         })
     });
-    if !id.method().broadcasts() {
+    let Some(hold_back) = hold_back else {
         return Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)));
-    }
-    let lines = lines.then(move |line| once_there_is_room(memory.clone(), line.into()));
+    };
+    let lines = lines.then(move |line| hold_back.clone().pass(line.into()));
     Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)))
 }
 

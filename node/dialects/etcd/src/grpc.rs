@@ -12,7 +12,7 @@ use crate::{
     call::Api,
     encoding::Encoding,
     limits,
-    messages::{Deframer, Requests, once_there_is_room},
+    messages::{Deframer, Requests},
     methods::MethodId,
 };
 
@@ -36,13 +36,13 @@ pub(crate) async fn answer(api: Arc<Api>, request: Request) -> Response {
     let requests =
         |meter| Requests::new(Deframer::new(bytes, limits::MESSAGE_BYTES_MAX, Some(meter)).boxed());
     let connection = head.extensions.remove().unwrap_or_default();
-    let memory = method.method().broadcasts().then(|| api.memory().clone());
     let responses = match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
-        Ok(responses) => responses.map_err(|error| error.0),
+        Ok(responses) => responses,
         Err(error) => return error.0.into_http(),
     };
-    if let Some(memory) = memory {
-        let pieces = responses.and_then(move |piece| once_there_is_room(memory.clone(), piece).map(Ok));
+    let (hold_back, responses) = (responses.hold_back(), responses.map_err(|error| error.0));
+    if let Some(hold_back) = hold_back {
+        let pieces = responses.and_then(move |piece| hold_back.clone().pass(piece).map(Ok));
         return framing::response(tonic::Response::new(pieces.boxed())).map(Body::new);
     }
     framing::response(tonic::Response::new(responses)).map(Body::new)

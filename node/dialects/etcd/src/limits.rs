@@ -22,6 +22,10 @@ pub const INLINE_PROTOBUF_BYTES_MAX: usize = 1 << 20;
 pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 /// Time for which a client may read nothing of a range or a snapshot. These keep old data in memory.
 pub const READ_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Time for which the client of a stream may leave a response untaken while other responses wait for memory.
+pub const STALL_MAX: Duration = Duration::from_secs(1);
+/// Times that a watcher waits for memory before it is cancelled. Streams that don't read must have lost theirs by then.
+pub const WATCH_MEMORY_WAITS_MAX: u32 = 6;
 /// Watchers of a server. One with long keys counts once more for every 256 bytes.
 pub const WATCHERS_MAX: usize = 1_000_000;
 /// Renewals of one stream that are in progress. Further ones aren't read until then.

@@ -2,20 +2,29 @@
 
 use std::{
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
 };
 
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream::BoxStream};
+use parking_lot::Mutex;
 use prost::Message;
 use spine_core::etcd::EtcdRejection;
 use spine_proto::framing::{PREFIX_BYTES, Prefix};
 use spine_registry::{
     access::BodyMeter,
     limits::UNCHECKED_BYTES_MAX,
-    memory::{Budget, Reservation, SHORT_MESSAGE_BYTES, Use},
+    memory::{Budget, SHORT_MESSAGE_BYTES, Use},
 };
-use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use tokio::{
+    sync::mpsc,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 use tonic::Status;
 
 use crate::{
@@ -239,11 +248,15 @@ pub(crate) enum Responses {
     /// All bytes, until they are taken.
     Complete(Option<Bytes>),
     /// Bytes that a task writes. The task ends when this is dropped.
-    Written(mpsc::Receiver<QueuedPiece>, JoinHandle<Result<()>>),
+    Written(mpsc::Receiver<QueuedPiece>, JoinHandle<Result<()>>, HoldBack),
 }
 
-/// Piece that the connection hasn't taken yet, with its memory if it is long.
-type QueuedPiece = (Bytes, Option<Reservation>);
+/// Piece that the connection hasn't taken yet.
+pub(crate) enum QueuedPiece {
+    Short(Bytes),
+    /// Its writer may take it back. Nothing else could free it while its client doesn't read.
+    Long(Arc<Mutex<Option<Bytes>>>),
+}
 
 impl Responses {
     pub(crate) fn one(encoding: &Encoding, message: &impl Message) -> Result<Self> {
@@ -256,8 +269,17 @@ impl Responses {
         F: Future<Output = Result<()>> + Send + 'static,
     {
         let (sender, pieces) = mpsc::channel(1);
-        let collected = Vec::new();
-        Self::Written(pieces, tokio::spawn(write(Outbox { sender, collected, memory })))
+        let hold_back = HoldBack { memory, is_holding: Arc::default() };
+        let out = Outbox { sender, collected: Vec::new(), hold_back: hold_back.clone() };
+        Self::Written(pieces, tokio::spawn(write(out)), hold_back)
+    }
+
+    /// `None` if all bytes exist already.
+    pub(crate) fn hold_back(&self) -> Option<HoldBack> {
+        match self {
+            Self::Complete(_) => None,
+            Self::Written(.., hold_back) => Some(hold_back.clone()),
+        }
     }
 }
 
@@ -267,10 +289,16 @@ impl Stream for Responses {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let (pieces, task) = match &mut *self {
             Self::Complete(bytes) => return Poll::Ready(bytes.take().map(Ok)),
-            Self::Written(pieces, task) => (pieces, task),
+            Self::Written(pieces, task, _) => (pieces, task),
         };
-        if let Some((piece, _memory)) = ready!(pieces.poll_recv(cx)) {
-            return Poll::Ready(Some(Ok(piece)));
+        while let Some(piece) = ready!(pieces.poll_recv(cx)) {
+            let piece = match piece {
+                QueuedPiece::Short(bytes) => Some(bytes),
+                QueuedPiece::Long(place) => place.lock().take(),
+            };
+            if let Some(piece) = piece {
+                return Poll::Ready(Some(Ok(piece)));
+            }
         }
         let ended =
             ready!(task.poll_unpin(cx)).unwrap_or_else(|_| Err(spine_registry::Error::ShuttingDown.into()));
@@ -281,7 +309,7 @@ impl Stream for Responses {
 
 impl Drop for Responses {
     fn drop(&mut self) {
-        if let Self::Written(_, task) = self {
+        if let Self::Written(_, task, _) = self {
             task.abort();
         }
     }
@@ -290,20 +318,31 @@ impl Drop for Responses {
 /// Holds a long piece of a stream back until there is room among the unsent responses. One event may go to
 /// thousands of streams, and all of them at once would have connections closed whose clients read well. Snapshots and
 /// ranges don't wait so: they keep an old state meanwhile, and each piece would wait anew.
-pub(crate) async fn once_there_is_room(memory: Budget, piece: Bytes) -> Bytes {
-    let bytes = piece.len() as u64;
-    if bytes > SHORT_MESSAGE_BYTES {
-        let _waiting = memory.count(Use::Responses, bytes);
-        memory.wait_to_send(bytes).await;
+#[derive(Clone)]
+pub(crate) struct HoldBack {
+    memory: Budget,
+    /// True while it is the server, and not the client, that takes no further piece.
+    is_holding: Arc<AtomicBool>,
+}
+
+impl HoldBack {
+    pub(crate) async fn pass(self, piece: Bytes) -> Bytes {
+        let bytes = piece.len() as u64;
+        if bytes > SHORT_MESSAGE_BYTES {
+            let _waiting = self.memory.count(Use::Responses, bytes);
+            self.is_holding.store(true, Ordering::Relaxed);
+            self.memory.wait_to_send(bytes).await;
+            self.is_holding.store(false, Ordering::Relaxed);
+        }
+        piece
     }
-    piece
 }
 
 /// Writing end of a call's responses. It collects small messages, and waits while the client doesn't read.
 pub(crate) struct Outbox {
     sender: mpsc::Sender<QueuedPiece>,
     collected: Vec<u8>,
-    memory: Budget,
+    hold_back: HoldBack,
 }
 
 impl Outbox {
@@ -321,13 +360,43 @@ impl Outbox {
         Ok(())
     }
 
+    /// Sends the collected messages. If they are long, and the client doesn't take them while other responses wait for memory, the
+    /// stream ends with an error after which clients resume it.
     pub(crate) async fn flush(&mut self) -> Result<()> {
-        if !self.collected.is_empty() {
-            let piece = std::mem::take(&mut self.collected);
-            let bytes = piece.len() as u64;
-            let counted = (bytes > SHORT_MESSAGE_BYTES).then(|| self.memory.count(Use::Responses, bytes));
-            let sent = self.sender.send((piece.into(), counted)).await;
-            sent.map_err(|_| Status::cancelled("the client is gone"))?;
+        let piece = std::mem::take(&mut self.collected);
+        let (HoldBack { memory, is_holding }, is_long) =
+            (&self.hold_back, piece.len() as u64 > SHORT_MESSAGE_BYTES);
+        let is_in_the_way = async {
+            loop {
+                let was_holding = is_holding.load(Ordering::Relaxed);
+                sleep(limits::STALL_MAX).await;
+                if !was_holding && !is_holding.load(Ordering::Relaxed) && memory.is_awaited(Use::Responses) {
+                    return Status::unavailable(
+                        "the client reads too slowly for this server's --memory-limit",
+                    );
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            sent = self.hand_over(piece) => sent,
+            status = is_in_the_way, if is_long => Err(status.into()),
+        }
+    }
+
+    /// Queues a short piece, and waits until the connection has taken a long one. Dropping the future frees it.
+    async fn hand_over(&self, piece: Vec<u8>) -> Result<()> {
+        let (bytes, gone) = (piece.len() as u64, || Status::cancelled("the client is gone"));
+        if bytes > SHORT_MESSAGE_BYTES {
+            let _counted = self.hold_back.memory.count(Use::Responses, bytes);
+            let place =
+                scopeguard::guard(Arc::new(Mutex::new(Some(piece.into()))), |place| *place.lock() = None);
+            self.sender.send(QueuedPiece::Long(Arc::clone(&place))).await.map_err(|_| gone())?;
+            // The channel has one place, which is free just before the piece is taken from its own.
+            drop(self.sender.reserve().await.map_err(|_| gone())?);
+            scopeguard::ScopeGuard::into_inner(place);
+        } else if bytes > 0 {
+            self.sender.send(QueuedPiece::Short(piece.into())).await.map_err(|_| gone())?;
         }
         Ok(())
     }
@@ -342,9 +411,8 @@ impl Outbox {
     /// Sends a piece of such a message.
     pub(crate) async fn send_piece_in_time(&mut self, piece: Vec<u8>) -> Result<()> {
         debug_assert!(self.collected.is_empty(), "such a response has no other messages");
-        self.collected = piece;
         let late = |_| Status::deadline_exceeded("the client has stopped reading the response");
-        timeout(limits::READ_PAUSE_MAX, self.flush()).await.map_err(late)??;
+        timeout(limits::READ_PAUSE_MAX, self.hand_over(piece)).await.map_err(late)??;
         // The next piece takes a while to encode.
         tokio::task::yield_now().await;
         Ok(())

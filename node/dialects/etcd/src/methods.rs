@@ -22,7 +22,7 @@ use crate::{
     cluster, election,
     encoding::Encoding,
     hash, kv, lease, maintenance,
-    messages::{Requests, Responses},
+    messages::{HoldBack, Requests, Responses},
     probes,
     status::Result,
     watch,
@@ -281,6 +281,11 @@ pub(crate) struct CountedResponses {
 }
 
 impl CountedResponses {
+    /// `None` unless the method sends the same event to many streams.
+    pub(crate) fn hold_back(&self) -> Option<HoldBack> {
+        self.responses.hold_back().filter(|_| self.method.method().broadcasts())
+    }
+
     /// True if all bytes exist already, in one piece.
     pub(crate) fn is_complete(&self) -> bool {
         matches!(self.responses, Responses::Complete(_))

@@ -41,6 +41,7 @@ use self::{
 };
 use crate::{
     call::Call,
+    limits,
     messages::{Outbox, RequestStream},
     status::{self, CallError, Result},
     stream_login::StreamLogin,
@@ -268,9 +269,9 @@ impl<'a> WatchStream<'a> {
             // The next turn reads the changes again.
             drop((live, behind));
             self.changes_memory.resize(0);
-            match self.call.api.memory().reserve(&self.call.client(), Use::Responses, bytes).await {
-                Ok(reserved) => self.changes_memory = reserved,
-                Err(_) => self.cancel_for_memory(watchers, self.newest).await?,
+            match reserve(self.call, bytes, &self.changes_memory).await {
+                Some(reserved) => self.changes_memory = reserved,
+                None => self.cancel_for_memory(watchers, self.newest).await?,
             }
             return Ok(());
         }
@@ -355,9 +356,9 @@ impl<'a> WatchStream<'a> {
         // The events are encoded once, and copied into a response.
         let _reserved = match bytes {
             ..=SHORT_MESSAGE_BYTES => None,
-            _ => match self.call.api.memory().reserve(&self.call.client(), Use::Responses, 2 * bytes).await {
-                Ok(reserved) => Some(reserved),
-                Err(_) => return self.cancel_for_memory(touched, through).await.map(|()| through),
+            _ => match reserve(self.call, 2 * bytes, &self.changes_memory).await {
+                Some(reserved) => Some(reserved),
+                None => return self.cancel_for_memory(touched, through).await.map(|()| through),
             },
         };
         let counters = &self.call.api.counters;
@@ -438,6 +439,18 @@ impl Drop for WatchStream<'_> {
             self.remove(id);
         }
     }
+}
+
+/// Waits for the memory of some events. `None` at once if they are too large for the server.
+async fn reserve(call: &Call, bytes: u64, held: &Reservation) -> Option<Reservation> {
+    // Streams that hold memory meanwhile may be waiting for each other.
+    let waits = if held.bytes() == 0 { limits::WATCH_MEMORY_WAITS_MAX } else { 1 };
+    for _ in 0..waits {
+        if let Ok(reserved) = call.api.memory().reserve(&call.client(), Use::Responses, bytes).await {
+            return Some(reserved);
+        }
+    }
+    None
 }
 
 /// Bytes of the keys and values in the event of a change.

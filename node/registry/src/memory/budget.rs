@@ -314,6 +314,11 @@ impl Budget {
         self.0.account.lock().allowance(of)
     }
 
+    /// True while a request waits for room in a use.
+    pub fn is_awaited(&self, by: Use) -> bool {
+        self.0.account.lock().claims[by as usize].len() > 0
+    }
+
     /// Shortage of memory that old states cause: their excess over their allowance, or that of the process over seven
     /// eighths of its limit, whichever is greater. The second counts from the start of a checkpoint or a transfer:
     /// their state keeps overwritten rows, which show in the first only once the history has dropped them.

@@ -1,11 +1,13 @@
 //! Requests and responses at a server with little memory.
 
+use spine_etcd::limits;
 use spine_etcd_proto::{
     etcdserverpb::{self as pb, request_op::Request},
     v3electionpb::{LeaderRequest, election_client::ElectionClient},
 };
 use spine_registry::{
     Registry,
+    fair::Client,
     limits::MEMORY_WAIT_MAX,
     memory::{MemoryLimit, Reservation, Use},
 };
@@ -88,11 +90,44 @@ async fn a_watcher_whose_events_get_no_room_is_told_to_read_again_and_the_others
     let _taken = fill(&server, Use::Responses);
     let revision = server.put("long", 100_000).await;
     assert_eq!(watches.next().await, None);
-    tokio::time::advance(MEMORY_WAIT_MAX).await;
+    tokio::time::sleep(MEMORY_WAIT_MAX * limits::WATCH_MEMORY_WAITS_MAX).await;
     let ended = watches.next().await.unwrap();
     assert_eq!((ended.watch_id, ended.canceled, ended.compact_revision), (0, true, revision + 1));
     server.put("short", 1).await;
     assert_eq!(watches.next().await.unwrap().watch_id, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_do_not_read_lose_their_memory_to_one_that_does() {
+    let server = TestServer::new().await;
+    server.local.hub().memory().set_limit(MemoryLimit::LEAST);
+    let open = async || {
+        let mut watches = Watches::open(&server).await;
+        watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
+        assert!(watches.next().await.unwrap().created);
+        watches
+    };
+    let mut stalled = Vec::new();
+    for _ in 0..200 {
+        stalled.push(open().await);
+    }
+    for _ in 0..3 {
+        server.put("a", 500_000).await;
+    }
+    let mut reading = open().await;
+    for _ in 0..3 {
+        let revision = server.put("a", 500_000).await;
+        let response = tokio::time::timeout(60 * limits::STALL_MAX, reading.responses.message()).await;
+        let response = response.unwrap().unwrap().unwrap();
+        assert_eq!((response.canceled, response.header.unwrap().revision), (false, revision));
+    }
+    let end = loop {
+        match stalled[0].responses.message().await {
+            Ok(response) => assert!(!response.unwrap().canceled),
+            Err(status) => break status,
+        }
+    };
+    assert_eq!(end.code(), Code::Unavailable);
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,6 +173,25 @@ async fn a_long_event_waits_for_room_among_the_unsent_responses_but_not_for_ever
     assert_eq!(watches.next().await, None);
     tokio::time::advance(MEMORY_WAIT_MAX).await;
     assert_eq!(watches.next().await.unwrap().events.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reading_stream_is_not_ended_while_the_server_holds_its_event_back() {
+    let server = TestServer::new().await;
+    let mut watches = Watches::open(&server).await;
+    watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
+    assert!(watches.next().await.unwrap().created);
+    let _unsent = fill(&server, Use::Unsent);
+    for _ in 0..2 {
+        server.put("a", 100_000).await;
+        assert_eq!(watches.next().await, None);
+    }
+    let (_responses, memory) = (fill(&server, Use::Responses), server.local.hub().memory());
+    let waiting = memory.reserve(&Client::Others, Use::Responses, 5 << 20);
+    assert!(tokio::time::timeout(3 * limits::STALL_MAX, waiting).await.is_err());
+    for _ in 0..2 {
+        assert_eq!(watches.responses.message().await.unwrap().unwrap().events.len(), 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]

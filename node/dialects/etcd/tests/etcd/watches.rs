@@ -14,7 +14,7 @@ use crate::server::{TestServer, paused_runtime, settled};
 /// Stream of watchers.
 pub(crate) struct Watches {
     requests: UnboundedSender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
+    pub(crate) responses: Streaming<pb::WatchResponse>,
 }
 
 impl Watches {
