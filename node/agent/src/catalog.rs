@@ -1,6 +1,6 @@
 //! The host's part of the catalog, as a server last described it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -32,18 +32,43 @@ impl Catalog {
         Self { node_created: state.node_created, instances, checks, removed: state.removed, is_complete }
     }
 
-    /// Rows after the changes that a server has sent. `None` if the server has other rows than those: one was
-    /// removed, or these are from before a restore.
-    pub(super) fn with_changes(&self, changes: HostState<Value, Value>) -> Option<Self> {
+    /// Rows after the changes that a server has sent. Those name no removals, so the `retired` rows count as removed
+    /// if the digest agrees. `None` if the server has other rows: another one was removed, or these are from before a
+    /// restore.
+    pub(super) fn with_changes<'a>(
+        &self,
+        changes: HostState<Value, Value>,
+        retired: impl Iterator<Item = &'a Row>,
+    ) -> Option<Self> {
         let expected = changes.digest;
+        let is_right = |rows: &Self| expected == Some(digest(rows.instances.values(), rows.checks.values()));
         let mut after = Self::of_state(changes);
-        for (id, row) in &self.instances {
-            after.instances.entry(id.clone()).or_insert_with(|| row.clone());
+        let instances = mem::replace(&mut after.instances, self.instances.clone());
+        let checks = mem::replace(&mut after.checks, self.checks.clone());
+        let add_changes = |rows: &mut Self| {
+            rows.instances.extend(instances.clone());
+            rows.checks.extend(checks.clone());
+        };
+        add_changes(&mut after);
+        if is_right(&after) {
+            return Some(after);
         }
-        for (id, row) in &self.checks {
-            after.checks.entry(id.clone()).or_insert_with(|| row.clone());
+        after.remove(retired);
+        add_changes(&mut after);
+        is_right(&after).then_some(after)
+    }
+
+    /// Removes some rows, and the checks that end with an instance.
+    fn remove<'a>(&mut self, rows: impl Iterator<Item = &'a Row>) {
+        for row in rows {
+            match row {
+                Row::Service(id) => drop(self.instances.remove(id)),
+                Row::Check(id) => drop(self.checks.remove(id)),
+            }
         }
-        (expected == Some(digest(after.instances.values(), after.checks.values()))).then_some(after)
+        self.checks.retain(|_, row| {
+            row.definition.service.as_ref().is_none_or(|id| self.instances.contains_key(id))
+        });
     }
 
     /// True if the servers wait longer for a report to a short TTL check, and leave a miss to the agent.
@@ -99,11 +124,19 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn changes_are_added_unless_a_row_was_removed_or_restored() {
+    fn changes_are_added_unless_a_row_was_removed_by_others_or_restored() {
         let known = Catalog::of_state(changes(&[check("a", 3), check("b", 5)], 0));
         let now = [check("a", 3), check("b", 6), check("c", 7)];
-        assert_eq!(known.with_changes(changes(&now, 5)), Some(Catalog::of_state(changes(&now, 0))));
-        assert_eq!(known.with_changes(changes(&[check("a", 3), check("c", 7)], 5)), None);
-        assert_eq!(known.with_changes(changes(&[check("a", 3), check("b", 4)], 5)), None);
+        let after = |now: &[_], retired: &[_]| known.with_changes(changes(now, 5), retired.iter());
+        let whole = |now: &[_]| Some(Catalog::of_state(changes(now, 0)));
+        assert_eq!(after(&now, &[]), whole(&now));
+        assert_eq!(after(&[check("a", 3), check("b", 4)], &[]), None);
+
+        let (without_b, b) = ([check("a", 3), check("c", 7)], [Row::Check(CheckId::parse("b").unwrap())]);
+        assert_eq!(after(&without_b, &[]), None);
+        assert_eq!(after(&without_b, &b), whole(&without_b));
+        // A retired row that the server still has, or has again, stays.
+        assert_eq!(after(&now, &b), whole(&now));
+        assert_eq!(after(&[check("b", 6)], &b), None);
     }
 }

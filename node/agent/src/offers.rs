@@ -8,16 +8,14 @@
 //! The id of a retired row stays the agent's own. So the row goes again if a restore or a delayed request
 //! brings it back. Rows that the agent never offered are left alone.
 
+mod content;
 mod plan;
 mod rights;
 mod sidecars;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 pub(super) use spine_consul::offer::Row;
@@ -26,6 +24,7 @@ use spine_core::{CheckId, Index, InstanceId, Service, mesh::SIDECAR_SUFFIX};
 use spine_server::{config::Secret, definitions::Definitions};
 
 pub(super) use self::{
+    content::Content,
     plan::{Reason, Step, StepRequest},
     rights::{KnownRights, Right},
     sidecars::SidecarOffer,
@@ -56,7 +55,7 @@ pub(super) struct Offers {
 /// A service or a check.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Offer<T> {
-    pub(super) content: Arc<T>,
+    pub(super) content: Content<T>,
     pub(super) source: Source,
 }
 
@@ -497,6 +496,11 @@ impl Offers {
     /// Gives up the id of a row that is known to be removed.
     pub(super) fn release(&mut self, row: &Row) {
         self.retired.retain(|retired| retired.row != *row || retired.pending.is_some());
+    }
+
+    /// Rows that were offered once, and aren't now.
+    pub(super) fn retired(&self) -> impl Iterator<Item = &Row> {
+        self.retired.iter().map(|retired| &retired.row)
     }
 
     /// True if the row was offered once, and isn't now.

@@ -2,7 +2,7 @@
 //!
 //! [`follow`] holds a blocking query for the host's rows, which returns those that have changed. [`run`]
 //! compares the rows with the offers after each change of either. If they differ, it stops the programs'
-//! changes for a round: it reads all rows afresh, and sends what [`Offers::plan`] says.
+//! changes for a round: it reads the rows afresh, and sends what [`Offers::plan`] says.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,6 +27,7 @@ use super::{
     reads::{Tick, Version},
     servers::{Answer, Lane, ServerRequest, Verdict},
     statements::Inquiry,
+    store::Stored,
     tokens::{Token, TokenHash, TokenKind},
 };
 
@@ -99,7 +100,7 @@ pub(super) async fn refresh(host: &Host) -> Result<(Arc<Catalog>, u64), Interrup
         let mut reads = host.reads.lock();
         (reads.tick(), reads.published_index())
     };
-    let (catalog, index) = fetch(host, RowsQuery { seen, ..RowsQuery::ALL }).await?;
+    let (catalog, index) = fetch(host, RowsQuery::changes(seen)).await?;
     publish(host, began, catalog.clone(), index);
     Ok((catalog, index))
 }
@@ -125,6 +126,12 @@ struct RowsQuery {
 
 impl RowsQuery {
     const ALL: Self = Self { seen: 0, wait: NO_WAIT, lane: Lane::Agent };
+
+    /// Query for the present rows, if those at an index are known. It names an earlier index, so that it never needs
+    /// a place among the server's waiters.
+    fn changes(known: u64) -> Self {
+        Self { seen: known.saturating_sub(1), ..Self::ALL }
+    }
 }
 
 /// Returns the host's rows with their index.
@@ -155,14 +162,17 @@ async fn fetch_if_listed(
     let node = host.node();
     let is_own = |state: &HostState<_, _>| state.node_id == node.id && state.address == node.address;
     let Some(state) = state.filter(is_own) else { return Ok(None) };
-    host.store.change(|stored| {
-        stored.rights.mode = Some(state.mode);
-        stored.rights.public_discovery = state.public_discovery;
-        stored.rights.datacenter = Some(state.datacenter.clone());
-    });
+    let settings = (Some(state.mode), state.public_discovery, Some(state.datacenter.clone()));
+    let rights = &host.store.get().rights;
+    // A change copies the store.
+    if settings != (rights.mode, rights.public_discovery, rights.datacenter.clone()) {
+        host.store.change(|Stored { rights, .. }| {
+            (rights.mode, rights.public_discovery, rights.datacenter) = settings
+        });
+    }
     let catalog = if changes.is_empty() {
         Catalog::of_state(state)
-    } else if let Some(catalog) = known.with_changes(state) {
+    } else if let Some(catalog) = known.with_changes(state, host.store.get().offers.retired()) {
         catalog
     } else {
         return Box::pin(fetch_if_listed(host, RowsQuery { lane, ..RowsQuery::ALL })).await;
@@ -252,7 +262,8 @@ pub(super) async fn round(
     removals: Removals,
 ) -> Result<Option<(Row, String)>, Interruption> {
     // Publishing these rows would wake `run` for another round.
-    let (catalog, _) = fetch(host, RowsQuery::ALL).await?;
+    let seen = host.reads.lock().published_index();
+    let (catalog, _) = fetch(host, RowsQuery::changes(seen)).await?;
     send_differences(host, &catalog, removals).await
 }
 

@@ -3,12 +3,12 @@
 //! Both functions need a catalog that is at least as new as every write that the offers record. With an older
 //! one, a service that was just registered again would still have its tombstone, and be forgotten.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use spine_consul::offer::{CheckOffer, Put, ServiceOffer};
 use spine_core::{Check, Index, health::HOST_CONTACT};
 
-use super::{Offer, Offers, Origin, Row, SidecarOffer, Source};
+use super::{Content, Offer, Offers, Origin, Row, SidecarOffer, Source};
 use crate::catalog::Catalog;
 
 /// Request that brings the catalog closer to the offers.
@@ -28,7 +28,7 @@ pub(crate) struct Step {
 pub(crate) enum StepRequest {
     Put(Put),
     /// Only the native API lets a sidecar register itself.
-    Sidecar(Arc<SidecarOffer>),
+    Sidecar(Content<SidecarOffer>),
 }
 
 /// Reason for a step.
