@@ -44,6 +44,7 @@ impl Plan {
         name: "whole",
         is_measurement: true,
         in_production: &[
+            "breadth",
             "puts",
             "ranges",
             "txns",

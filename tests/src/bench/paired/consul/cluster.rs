@@ -26,6 +26,8 @@ pub(crate) struct Cluster {
     pub(crate) processes: Processes,
     pub(crate) is_consul: bool,
     pub(crate) dns: Vec<SocketAddr>,
+    /// Addresses of Spine's gRPC API.
+    pub(crate) grpc: Vec<SocketAddr>,
     /// Addresses of Raft.
     peers: Vec<SocketAddr>,
     /// Addresses of Consul's gossip.
@@ -56,7 +58,15 @@ impl Cluster {
         let credentials = (step.column == Column::Production)
             .then(|| Credentials::new(processes.directory()))
             .transpose()?;
-        let mut cluster = Self { processes, is_consul: program.is_consul(), dns, peers, gossip, credentials };
+        let mut cluster = Self {
+            processes,
+            is_consul: program.is_consul(),
+            dns,
+            grpc: Vec::new(),
+            peers,
+            gossip,
+            credentials,
+        };
         for at in 0..servers {
             let (mut command, http, data) = (program.command(), free_address(), cluster.processes.data(at));
             if cluster.is_consul {
@@ -89,13 +99,13 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn configure_spine(&self, command: &mut Command, at: usize, data: &Path, http: SocketAddr) {
+    fn configure_spine(&mut self, command: &mut Command, at: usize, data: &Path, http: SocketAddr) {
         let member = Member { at, peers: &self.peers, data };
         if let Some(credentials) = &self.credentials {
-            member.configure_spine(command, free_address(), "all");
+            self.grpc.push(member.configure_spine(command, free_address(), "all"));
             credentials.configure_spine(command, http);
         } else {
-            member.configure_spine(command, http, "open");
+            self.grpc.push(member.configure_spine(command, http, "open"));
         }
         command.args(["--dns-addr", &self.dns[at].to_string()]);
     }
@@ -173,6 +183,24 @@ impl Cluster {
         match &self.credentials {
             Some(credentials) => credentials.connection(server).await,
             None => Ok(Connection::open(server).await?),
+        }
+    }
+
+    /// The same with the management token, if the cluster has one.
+    pub(crate) async fn management(&self, at: usize) -> BenchResult<Connection> {
+        match &self.credentials {
+            Some(credentials) => credentials.management(self.processes.address(at)).await,
+            None => self.connection(at).await,
+        }
+    }
+
+    /// Makes a command of either program ask the first server.
+    pub(crate) fn lead_to_server(&self, command: &mut Command) {
+        if self.is_consul {
+            command.env("CONSUL_HTTP_ADDR", self.processes.address(0).to_string());
+        } else {
+            command.env("SPINE_ADDR", self.grpc[0].to_string());
+            command.envs(self.credentials.iter().flat_map(Credentials::variables));
         }
     }
 

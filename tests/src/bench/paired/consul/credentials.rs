@@ -46,8 +46,14 @@ impl Credentials {
         }
         settings["verify_outgoing"] = json!(true);
         settings["verify_incoming_rpc"] = json!(true);
+        settings["connect"] = json!({"enabled": true});
         let tokens = json!({"master": ROOT_TOKEN, "agent": ROOT_TOKEN});
         settings["acl"] = json!({"enabled": true, "default_policy": "deny", "tokens": tokens});
+    }
+
+    /// Variables with which Spine's commands have the management token.
+    pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
+        [("SPINE_CA_FILE", self.keys.path("ca.pem")), ("SPINE_TOKEN", ROOT_TOKEN.into())]
     }
 
     /// Opens a connection with the clients' token.

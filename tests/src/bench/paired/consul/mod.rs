@@ -1,6 +1,7 @@
 //! Parts beside Consul: the registry's own work, over Consul's HTTP API and DNS.
 
 mod agents;
+mod breadth;
 mod calls;
 mod cluster;
 mod credentials;
@@ -18,6 +19,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part::new("queries", |step| Box::pin(reads::queries(step))).also_in_production(),
     Part::new("agent-dns", |step| Box::pin(agents::dns(step))),
     Part::new("writes", |step| Box::pin(writes::beside_consul(step))).also_in_production(),
+    Part::new("breadth", |step| Box::pin(breadth::all(step))).also_in_production(),
     Part::new("sled-log", |step| Box::pin(writes::beside_sled_log(step))),
     Part::new("previous-release", |step| Box::pin(writes::beside_previous_release(step))),
     Part::new("large-catalog", |step| Box::pin(reads::large_catalog(step))),
