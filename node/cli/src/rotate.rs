@@ -182,7 +182,8 @@ async fn founding_invitation(client: &Client, file: &Path) -> Result<Option<v1::
 async fn wait(client: &Client, streams: &mut Streams<'_>) -> Result<v1::GetClusterCaResponse, Failure> {
     let (mut shown, mut since, mut is_explained) = (String::new(), Instant::now(), false);
     while since.elapsed() < PATIENCE {
-        if since.elapsed() > STALLED_AFTER && !std::mem::replace(&mut is_explained, true) {
+        if since.elapsed() > STALLED_AFTER && !shown.is_empty() && !std::mem::replace(&mut is_explained, true)
+        {
             writeln!(streams.err, "note: still at step {shown}; {ADVICE}")?;
         }
         match client.identities().ca().await {
@@ -191,7 +192,7 @@ async fn wait(client: &Client, streams: &mut Streams<'_>) -> Result<v1::GetClust
                 Some(step) if step == shown => {}
                 Some(step) => {
                     writeln!(streams.err, "{step}")?;
-                    (shown, since) = (step, Instant::now());
+                    (shown, since, is_explained) = (step, Instant::now(), false);
                 }
             },
             Err(error @ Error::Refused(_)) => return Err(error.into()),

@@ -12,7 +12,7 @@ use spine_client::{
     Client, Registration,
     proto::{self as v1, check_definition::Kind},
 };
-use spine_core::access::names_loopback;
+use spine_core::access::{is_loopback, names_loopback};
 use spine_model::names;
 
 use self::placement::{Placement, is_foreign};
@@ -357,10 +357,7 @@ async fn register(
     {
         writeln!(streams.err, "warning: {line}")?;
     }
-    if !address.is_empty()
-        && names_loopback(&address)
-        && !client.servers().iter().all(|it| names_loopback(it))
-    {
+    if is_loopback(&address) && !client.servers().iter().all(|it| names_loopback(it)) {
         writeln!(
             streams.err,
             "warning: callers on other machines can't reach {address}; unless they use a sidecar, give the host's address"

@@ -91,7 +91,7 @@ impl ChangeKind {
 /// # Errors
 /// The sender may not read the service.
 pub fn of_service(view: &View, service: &ServiceName, limit: usize) -> Result<History, Error> {
-    read(view, Some(service), limit)
+    read(view, Some(service), limit, None)
 }
 
 /// Changes of one instance, and of its node's checks.
@@ -109,25 +109,37 @@ pub fn of_instance(view: &View, instance: &Instance) -> Result<History, Error> {
     })
 }
 
-/// Changes of all services and keys that the sender may read.
+/// Test of whether a change is listed.
+pub type ChangeFilter<'a> = &'a dyn Fn(&Described) -> bool;
+
+/// Changes of all services and keys that the sender may read. A filter chooses among those of the catalog.
 ///
 /// # Errors
 /// The sender's credential isn't valid.
-pub fn latest(view: &View, limit: usize) -> Result<History, Error> {
-    read(view, None, limit)
+pub fn latest(view: &View, limit: usize, filter: Option<ChangeFilter<'_>>) -> Result<History, Error> {
+    read(view, None, limit, filter)
 }
 
-fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<History, Error> {
+fn read(
+    view: &View,
+    service: Option<&ServiceName>,
+    limit: usize,
+    filter: Option<ChangeFilter<'_>>,
+) -> Result<History, Error> {
     let limit = limit.min(limits::TIMELINE_PAGE_ROWS_MAX);
-    let answer = view.ask(&RecentChanges { service: service.cloned(), instance: None, limit })?;
+    let rows = if filter.is_some() { limits::TIMELINE_PAGE_ROWS_MAX } else { limit };
+    let is_listed = |change: &Described| filter.is_none_or(|filter| filter(change));
+    let answer = view.ask(&RecentChanges { service: service.cloned(), instance: None, limit: rows })?;
     let (page, is_restricted) = (answer.value, answer.is_restricted);
-    let mut changes: Vec<_> = page.rows.iter().map(|row| of_row(view, row)).collect();
+    let mut changes: Vec<_> =
+        page.rows.iter().map(|row| of_row(view, row)).filter(is_listed).take(limit + 1).collect();
     // The audit trail outlives a restart. It lacks what the cluster's own checks have found.
     if changes.len() < limit && sees_authors(view) {
         let oldest = page.rows.last().map(|row| row.index);
         let before = page.start.map(|start| start.index).into_iter().chain(oldest).min();
         let older = ServiceAuditRecords { service: service.cloned(), before, limit: limit - changes.len() };
-        changes.extend(view.ask(&older)?.value.iter().map(|record| of_record(view, record)));
+        changes
+            .extend(view.ask(&older)?.value.iter().map(|record| of_record(view, record)).filter(is_listed));
     }
     // Keys get half of the places, and those that are free.
     let since = changes.last().filter(|_| changes.len() >= limit).map_or(Index(0), |oldest| oldest.index);

@@ -139,9 +139,8 @@ pub fn of(
             is_concerned(name) && (statuses.is_worst(problem) || problem.condition == Condition::Maintenance)
         }
     };
-    let mut history = history::latest(view, if team.is_some() { usize::MAX } else { changes })?;
-    history.changes.retain(|change| team.is_none() || is_teams_change(change, is_concerned));
-    history.changes.truncate(changes);
+    let is_listed_change = |change: &Described| is_teams_change(change, is_concerned);
+    let history = history::latest(view, changes, team.is_some().then_some(&is_listed_change))?;
     Ok(Overview {
         problems: statuses.problems().iter().filter(is_listed).cloned().collect(),
         services: statuses.tally(is_concerned),
