@@ -167,7 +167,7 @@ async fn fetch_if_listed(
     // A change copies the store.
     if settings != (rights.mode, rights.public_discovery, rights.datacenter.clone()) {
         host.store.change(|Stored { rights, .. }| {
-            (rights.mode, rights.public_discovery, rights.datacenter) = settings
+            (rights.mode, rights.public_discovery, rights.datacenter) = settings;
         });
     }
     let catalog = if changes.is_empty() {

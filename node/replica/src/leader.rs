@@ -363,7 +363,7 @@ pub fn log_change(command: &Command) {
             }
         },
         Command::RulesRaise(rules) => {
-            tracing::info!(rules, "the feature level is set to the highest that all servers support")
+            tracing::info!(rules, "the feature level is set to the highest that all servers support");
         }
         Command::QuotaSet(quota) => tracing::info!(quota, "the state's quota is set"),
         Command::Governance(update) if !matches!(update.change, GovernanceChange::ForgetExpired(_)) => {

@@ -100,7 +100,7 @@ fn a_server_has_no_huge_pages_and_a_users_program_keeps_them() {
     let user = User::new();
     let server = user.founds();
     assert_eq!(flag_of(&server.process.id().unwrap().to_string()), "THP_enabled:\t0");
-    assert_eq!(flag(&user.succeeds("lock job -- cat /proc/self/status").out), flag_of("self"));
+    assert_eq!(flag(&user.in_shell(r#""$0" lock job -- cat /proc/self/status"#)), flag_of("self"));
 }
 
 #[test]

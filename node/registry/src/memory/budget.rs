@@ -316,7 +316,7 @@ impl Budget {
 
     /// True while a request waits for room in a use.
     pub fn is_awaited(&self, by: Use) -> bool {
-        self.0.account.lock().claims[by as usize].len() > 0
+        !self.0.account.lock().claims[by as usize].is_empty()
     }
 
     /// Shortage of memory that old states cause: their excess over their allowance, or that of the process over seven
