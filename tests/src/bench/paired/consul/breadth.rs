@@ -51,7 +51,8 @@ const RIGHTS: &[(&str, Request)] = &[
 const CATALOG_READS: &[&str] =
     &["/v1/health/service/service-0", "/v1/catalog/services", "/v1/kv/app/0", "/v1/kv/app/?recurse"];
 const RIGHTS_READS: &[&str] = &["/v1/acl/policies", "/v1/acl/tokens", "/v1/connect/intentions"];
-const PAGES: &[&str] = &["/ui/overview", "/ui/services", "/ui/services/service-0/instances", "/ui/nodes"];
+const PAGES: &[&str] =
+    &["/ui/dc1/overview", "/ui/dc1/services", "/ui/dc1/services/service-0/instances", "/ui/dc1/nodes"];
 /// Command lines that both programs know, and those of Spine alone.
 const COMMON_COMMANDS: &[&str] = &["catalog services", "kv get app/0"];
 const OWN_COMMANDS: &[&str] =

@@ -19,6 +19,7 @@ use crate::{
         processes::Processes,
         step::{Step, both},
     },
+    secure::ROOT_TOKEN,
 };
 
 /// Servers that speak Consul's API.
@@ -200,7 +201,7 @@ impl Cluster {
             command.env("CONSUL_HTTP_ADDR", self.processes.address(0).to_string());
         } else {
             command.env("SPINE_ADDR", self.grpc[0].to_string());
-            command.envs(self.credentials.iter().flat_map(Credentials::variables));
+            command.envs(self.credentials.as_ref().map(|_| ("SPINE_TOKEN", ROOT_TOKEN)));
         }
     }
 

@@ -51,11 +51,6 @@ impl Credentials {
         settings["acl"] = json!({"enabled": true, "default_policy": "deny", "tokens": tokens});
     }
 
-    /// Variables with which Spine's commands have the management token.
-    pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
-        [("SPINE_CA_FILE", self.keys.path("ca.pem")), ("SPINE_TOKEN", ROOT_TOKEN.into())]
-    }
-
     /// Opens a connection with the clients' token.
     pub(crate) async fn connection(&self, server: SocketAddr) -> BenchResult<Connection> {
         Ok(Connection::open_secure(server, &self.tls, CLIENT_TOKEN).await?)
