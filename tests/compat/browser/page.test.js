@@ -93,7 +93,7 @@ test("a failing sidecar counts for its service, and an opened row stays open", a
   await page.locator("summary").click();
   await report("payments-3-sidecar-proxy", "critical", "connection refused");
   await page.locator("details[open]").getByText("connection refused").waitFor();
-  await see("1 of 1 instance is critical");
+  await see("1 of 1 instance has a critical sidecar");
   await link("Services").click();
   await page.getByRole("row", { name: /^critical payments/ }).waitFor();
   assert.deepEqual((await listed()).filter((name) => name.includes("sidecar")), []);

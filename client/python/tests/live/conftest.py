@@ -52,7 +52,7 @@ def running(directory: Path, *arguments: str, **variables: str) -> Iterator[Serv
         process = subprocess.Popen(command, env=environment, cwd=directory, stdout=file, stderr=file)
     try:
         # This line of the summary follows the addresses.
-        until(lambda: process.poll() is not None or "\n  governance " in log.read_text())
+        until(lambda: process.poll() is not None or "\n  access mode " in log.read_text())
         assert process.poll() is None, log.read_text()
         yield Server(process, log.read_text())
     finally:
