@@ -87,6 +87,7 @@ fn all_commands_name_a_denied_call() {
     assert!(member.succeeds("overview photo").out.contains("gateway (denied), portal"));
     let metrics = http::get((server.host, 8500).into(), "/metrics", PATIENCE).unwrap();
     assert!(metrics.text().contains(r#"spine_findings{subject="services"} 1.0"#), "{}", metrics.text());
+    member.fails("overview phot", 3, "no instance");
     member.fails("overview phot", 3, "did you mean photo?");
     assert!(member.run("intention write photo portal --allow").err.contains("operator bob"));
     assert!(member.run("kv put portal/x 1").err.contains("operator bob"));

@@ -19,6 +19,14 @@ use crate::{
     watches::Watches,
 };
 
+/// Opens a stream with one watcher, of the key `a`.
+async fn watch_of_a(server: &TestServer) -> Watches {
+    let mut watches = Watches::open(server).await;
+    watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
+    assert!(watches.next().await.unwrap().created);
+    watches
+}
+
 /// Leaves no room for a use.
 fn fill(server: &TestServer, by: Use) -> Reservation {
     let memory = server.local.hub().memory();
@@ -101,20 +109,14 @@ async fn a_watcher_whose_events_get_no_room_is_told_to_read_again_and_the_others
 async fn streams_that_do_not_read_lose_their_memory_to_one_that_does() {
     let server = TestServer::new().await;
     server.local.hub().memory().set_limit(MemoryLimit::LEAST);
-    let open = async || {
-        let mut watches = Watches::open(&server).await;
-        watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
-        assert!(watches.next().await.unwrap().created);
-        watches
-    };
     let mut stalled = Vec::new();
     for _ in 0..200 {
-        stalled.push(open().await);
+        stalled.push(watch_of_a(&server).await);
     }
     for _ in 0..3 {
         server.put("a", 500_000).await;
     }
-    let mut reading = open().await;
+    let mut reading = watch_of_a(&server).await;
     for _ in 0..3 {
         let revision = server.put("a", 500_000).await;
         let response = tokio::time::timeout(60 * limits::STALL_MAX, reading.responses.message()).await;
@@ -157,9 +159,7 @@ async fn an_observer_waits_for_room_for_a_long_value_and_ends_if_there_is_none()
 #[tokio::test(start_paused = true)]
 async fn a_long_event_waits_for_room_among_the_unsent_responses_but_not_for_ever() {
     let server = TestServer::new().await;
-    let mut watches = Watches::open(&server).await;
-    watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
-    assert!(watches.next().await.unwrap().created);
+    let mut watches = watch_of_a(&server).await;
     let taken = fill(&server, Use::Unsent);
     server.put("a", 1).await;
     assert_eq!(watches.next().await.unwrap().events.len(), 1);
@@ -178,9 +178,7 @@ async fn a_long_event_waits_for_room_among_the_unsent_responses_but_not_for_ever
 #[tokio::test(start_paused = true)]
 async fn a_reading_stream_is_not_ended_while_the_server_holds_its_event_back() {
     let server = TestServer::new().await;
-    let mut watches = Watches::open(&server).await;
-    watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
-    assert!(watches.next().await.unwrap().created);
+    let mut watches = watch_of_a(&server).await;
     let _unsent = fill(&server, Use::Unsent);
     for _ in 0..2 {
         server.put("a", 100_000).await;
