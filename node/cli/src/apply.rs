@@ -46,6 +46,9 @@ use crate::{
     print,
 };
 
+/// Greatest number of calls in progress, of those that are made for each item.
+const CONCURRENT_CALLS: usize = 32;
+
 /// Make the cluster match files.
 #[derive(Args, Debug)]
 pub struct Apply {
@@ -128,22 +131,23 @@ impl Apply {
             let printed = self.print_diff(streams, &plan);
             return if plan.steps.is_empty() { Ok(printed?) } else { Err(Failure::Differs) };
         }
-        let mut done = 0;
-        let on_written = |step: &Step<'_>| {
-            done += 1;
+        let mut done = Vec::new();
+        let result = write::carry_out(&client, &plan, set, |step| {
+            done.push(step);
             if self.printing.output == Format::Table {
                 let _ = print::line(streams, &[format!("{} {}", step.action().past(), step.id)]);
             }
-        };
-        let result = write::carry_out(&client, &plan, set, on_written).await;
+        })
+        .await;
         crate::config::warn_of_outages(&client, streams, written).await;
-        let printed = self.print_summary(streams, &plan, done);
+        let printed = self.print_summary(streams, &plan, &done);
         let Err(stop) = result else {
             return Ok(printed?);
         };
         let _ = writeln!(
             streams.err,
-            "{done} of {} changes are written; {}. Run the command again to finish",
+            "{} of {} changes are written; {}. Run the command again to finish",
+            done.len(),
             plan.steps.len(),
             stop.state
         );
@@ -178,12 +182,17 @@ impl Apply {
                 }
             }
         }
-        self.print_summary(streams, plan, plan.steps.len())
+        self.print_summary(streams, plan, &Vec::from_iter(&plan.steps))
     }
 
-    /// Prints the totals of the first `count` steps, or for programs these steps.
-    fn print_summary(&self, streams: &mut Streams<'_>, plan: &Plan<'_>, count: usize) -> io::Result<()> {
-        let (steps, unchanged) = (&plan.steps[..count], plan.unchanged);
+    /// Prints the totals of some steps of the plan, or for programs these steps.
+    fn print_summary(
+        &self,
+        streams: &mut Streams<'_>,
+        plan: &Plan<'_>,
+        steps: &[&Step<'_>],
+    ) -> io::Result<()> {
+        let unchanged = plan.unchanged;
         if self.printing.output != Format::Table {
             let rows = steps.iter().map(|step| ChangeRow {
                 action: step.action().verb(),
@@ -194,7 +203,7 @@ impl Apply {
             let all = json!({"changes": rows.collect::<Vec<_>>(), "unchanged": unchanged});
             return print::data(streams, self.printing.output, &all);
         }
-        if count < plan.steps.len() {
+        if steps.len() < plan.steps.len() {
             return Ok(());
         }
         let totals = [Action::Create, Action::Change, Action::Remove].map(|action| {

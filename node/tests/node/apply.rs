@@ -633,6 +633,33 @@ fn a_change_by_another_stops_the_run_and_a_repeat_finishes_it() {
 }
 
 #[test]
+fn a_stop_among_many_keys_names_each_conflict_and_counts_what_is_written() {
+    let site = Site::start();
+    let keys: Vec<_> = (100..400).map(|number| format!("key \"k/{number}\" {{ value = \"1\" }}")).collect();
+    site.write("keys.hcl", keys.join("\n"));
+    let said = site.run("apply -f ./keys.hcl --set s", TOKEN, b"", |line| {
+        if line == "created key k/100" {
+            site.http("PUT /v1/kv/k/300", "x");
+            site.http("PUT /v1/kv/k/302", "x");
+        }
+    });
+    // The group from k/283 to k/314 is the last one.
+    let stop =
+        "213 of 300 changes are written; key k/300 is not created; key k/302 is not created. Run the command";
+    assert!(said.contains(stop) && said.ends_with("exit 4\n"), "{said}");
+    let created: Vec<_> = said.lines().filter_map(|line| line.strip_prefix("created key ")).collect();
+    let expected =
+        (100..315).filter(|number| ![300, 302].contains(number)).map(|number| format!("k/{number}"));
+    assert_eq!(created, expected.collect::<Vec<_>>());
+    assert_eq!(site.keys("k/").as_array().unwrap().len(), 215);
+
+    let repeated = site.spine("apply -f ./keys.hcl --set s");
+    assert!(repeated.ends_with("85 created, 2 changed, 0 removed, 213 unchanged\n"), "{repeated}");
+    site.spine("apply -f - --set s --prune --allow-empty");
+    assert_eq!(site.keys(""), json!(["k/300", "k/302"]));
+}
+
+#[test]
 fn a_set_keeps_its_items_through_a_crash_after_each_write() {
     let site = Site::start();
     write_all_kinds(&site);

@@ -2,6 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::{
+    StreamExt, TryStreamExt, future,
+    stream::{self, BoxStream},
+};
 use serde_json::{Map, Value};
 use spine_client::{
     Client, Error, KeyRange,
@@ -16,9 +20,10 @@ use spine_model::objects::{BindingRule, Link, Role, Stored, Token};
 use spine_server::unquoted::without_values;
 
 use super::{
+    CONCURRENT_CALLS,
     external::instance_id,
     item::{Content, Item, ItemId, Kind},
-    plan::{Holder, Observed, Plan, StoredInstance, StoredItem},
+    plan::{Holder, Observed, Plan, Step, StoredInstance, StoredItem},
     record::{self, SetName},
     view,
 };
@@ -40,21 +45,25 @@ pub(super) async fn observe(
         observed.records = rows.iter().filter_map(|row| set.decode(row)).collect();
         // Another credential may hide the records of other sets.
         let others = unless_refused(client.kv.list(KeyRange::prefix(record::PREFIX)).await)?;
-        observed.foreign_records = others.iter().filter_map(|row| set.decode_foreign(row)).collect();
+        for (id, record) in others.iter().filter_map(|row| set.decode_foreign(row)) {
+            observed.foreign_records.entry(id).or_default().push(record);
+        }
         let too_long = items.iter().filter(|item| set.key(&item.id).len() > limits::KEY_BYTES_MAX);
         problems
             .extend(too_long.map(|item| format!("{}: the name is too long for a set's record", item.place)));
     }
     let ids: BTreeSet<_> =
         items.iter().map(|item| &item.id).chain(observed.records.keys()).cloned().collect();
-    for id in &ids {
+    let reads = ids.iter().map(|id| async move {
         let stored = match id.kind.object() {
             Some(kind) => client.objects().get(kind, id.object_name()).await?.as_ref().map(object),
             None if id.kind == Kind::Key => client.kv.get(id.name.clone()).await?.as_ref().map(key),
             None => None,
         };
-        observed.stored.extend(stored.map(|stored| (id.clone(), stored)));
-    }
+        Ok::<_, Error>(stored.map(|stored| (id.clone(), stored)))
+    });
+    let found = concurrently(reads);
+    observed.stored = found.try_filter_map(future::ok).try_collect().await?;
     let kinds: BTreeSet<_> = ids.iter().map(|id| id.kind).collect();
     let has_chains = config_kinds().any(|kind| kind.is_in_chains() && kinds.contains(&Kind::Config(kind)));
     for kind in config_kinds() {
@@ -80,6 +89,13 @@ pub(super) async fn observe(
     }
     check_objects(client, items, &mut observed, problems).await?;
     Ok(observed)
+}
+
+/// Results of calls in their order, with some of them in progress at a time.
+fn concurrently<'a, T: Send + 'a>(
+    calls: impl Iterator<Item = impl Future<Output = T> + Send + 'a> + Send + 'a,
+) -> BoxStream<'a, T> {
+    stream::iter(calls).buffered(CONCURRENT_CALLS).boxed()
 }
 
 fn unless_refused<T: Default>(answer: Result<T, Error>) -> Result<T, Error> {
@@ -131,15 +147,23 @@ async fn check_objects(
     observed: &mut Observed,
     problems: &mut Vec<String>,
 ) -> Result<(), Failure> {
-    for item in items {
-        let Content::Object(kind, fields) = &item.content else {
-            continue;
-        };
+    let checks = items.iter().filter_map(|item| {
+        let Content::Object(kind, fields) = &item.content else { return None };
         let mut defined = item.references();
-        defined.retain(|id| items.iter().any(|other| other.id == *id));
-        match ObjectWrite::new(*kind, fields).check(client, &defined).await {
+        defined.retain(|id| items.binary_search_by(|other| other.id.cmp(id)).is_ok());
+        Some(async move {
+            let answer = ObjectWrite::new(*kind, fields).check(client, &defined).await;
+            let of_rules = match &answer {
+                Ok(answer) if answer.changed => policy_warnings(client, answer).await,
+                _ => Vec::new(),
+            };
+            (item, kind, answer, of_rules)
+        })
+    });
+    let mut checks = concurrently(checks);
+    while let Some((item, kind, answer, of_rules)) = checks.next().await {
+        match answer {
             Ok(answer) if answer.changed => {
-                let of_rules = policy_warnings(client, &answer).await;
                 observed.warnings.extend(
                     warnings(&answer)
                         .chain(of_rules)
@@ -259,27 +283,32 @@ pub(super) async fn missing_rights(
     plan: &Plan<'_>,
     set: Option<&SetName>,
 ) -> Result<Vec<String>, Failure> {
-    let mut problems = Vec::new();
     match client.governance.status().await {
-        Ok(status) if status.mode() == GovernanceMode::Open || status.dry_run => return Ok(problems),
+        Ok(status) if status.mode() == GovernanceMode::Open || status.dry_run => return Ok(Vec::new()),
         Ok(_) | Err(Error::Refused(_)) => {}
         Err(error) => return Err(error.into()),
     }
-    for step in &plan.steps {
-        let record = set.filter(|_| step.is_recorded());
-        let record = record.map(|set| Need::named(Access::Write, Resource::Key, &set.key(step.id)));
-        for need in step.needs().into_iter().chain(record) {
-            let name = match &need.names {
-                _ if !need.resource.has_names() => Vec::new(),
-                NamePattern::Exact(name) => name.to_vec(),
-                // The cluster explains one name at a time. It checks the others at the write.
-                NamePattern::Prefix(_) | NamePattern::Range(_) => continue,
-            };
-            if !client.governance.explain(need.access.as_str(), need.resource.as_str(), name).await?.allowed {
-                problems.push(step.problem(&format!("the credential lacks the right to {need}")));
-                break;
-            }
+    let problems = concurrently(plan.steps.iter().map(|step| missing_right(client, step, set)));
+    Ok(problems.try_filter_map(future::ok).try_collect().await?)
+}
+
+async fn missing_right(
+    client: &Client,
+    step: &Step<'_>,
+    set: Option<&SetName>,
+) -> Result<Option<String>, Error> {
+    let record = set.filter(|_| step.is_recorded());
+    let record = record.map(|set| Need::named(Access::Write, Resource::Key, &set.key(step.id)));
+    for need in step.needs().into_iter().chain(record) {
+        let name = match &need.names {
+            _ if !need.resource.has_names() => Vec::new(),
+            NamePattern::Exact(name) => name.to_vec(),
+            // The cluster explains one name at a time. It checks the others at the write.
+            NamePattern::Prefix(_) | NamePattern::Range(_) => continue,
+        };
+        if !client.governance.explain(need.access.as_str(), need.resource.as_str(), name).await?.allowed {
+            return Ok(Some(step.problem(&format!("the credential lacks the right to {need}"))));
         }
     }
-    Ok(problems)
+    Ok(None)
 }

@@ -64,7 +64,7 @@ pub(super) struct Observed {
     pub(super) config_entries: Vec<ConfigEntry>,
     pub(super) records: BTreeMap<ItemId, Record>,
     /// Records of the other sets.
-    pub(super) foreign_records: Vec<(ItemId, Record)>,
+    pub(super) foreign_records: BTreeMap<ItemId, Vec<Record>>,
     /// Policies and roles with their holders. Read only if one of them may be pruned.
     pub(super) holders: Vec<(ItemId, Holder)>,
     /// Auth methods by the ids of their binding rules. Read only if the set has created an auth method.
@@ -110,7 +110,7 @@ impl Observed {
     /// True if another set has this very item among its own.
     fn is_shared(&self, id: &ItemId) -> bool {
         let covers = |record: &Record| self.stored.get(id).is_some_and(|stored| record.covers(stored));
-        self.foreign_records.iter().any(|(other, record)| other == id && covers(record))
+        self.foreign_records.get(id).is_some_and(|records| records.iter().any(covers))
     }
 
     /// Assumes that the secrets of config entries which the credential may not see are as the files say.

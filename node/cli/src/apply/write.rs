@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::join_all;
 use spine_client::{
     Client, Error, Guard,
     proto::{self as v1, PutOutcome},
 };
+use spine_core::ConfigKind;
 
 use super::{
-    cluster, diff,
+    CONCURRENT_CALLS, cluster, diff,
     item::{Content, ItemId, Kind},
     plan::{Action, Plan, Repair, Step, StoredItem, WantedItem},
     record::{Claim, SetName},
@@ -21,17 +23,20 @@ use crate::{
 
 /// End of a run before its last step.
 pub(super) struct Stop {
-    /// Outcome of the step at which it ended.
+    /// Outcome of the steps at which it ended.
     pub(super) state: String,
     pub(super) failure: Failure,
+    /// True if one of them may have been written.
+    is_unknown: bool,
 }
 
-/// Makes the changes in their order, up to the first failure. Reports each as soon as it is made.
-pub(super) async fn carry_out(
+/// Makes the changes in their order, up to the first [group](next_group) with a failure. Reports each as soon as its
+/// group is written.
+pub(super) async fn carry_out<'a, 'b>(
     client: &Client,
-    plan: &Plan<'_>,
+    plan: &'a Plan<'b>,
     set: Option<&SetName>,
-    mut on_written: impl FnMut(&Step<'_>),
+    mut on_written: impl FnMut(&'a Step<'b>),
 ) -> Result<(), Stop> {
     let records = set.map(|set| Records { client, set });
     if let Some(records) = &records {
@@ -39,42 +44,67 @@ pub(super) async fn carry_out(
             records.repair(repair).await.map_err(|error| Stop::at_record(repair.id, error))?;
         }
     }
-    for step in &plan.steps {
-        let records = records.as_ref().filter(|_| step.is_recorded());
-        let mut intention = None;
-        if let (Some(records), Some(after)) = (records, &step.after) {
-            let claim = Claim::Creating(diff::checksum(&after.view));
-            let recorded = records.put(step.id, claim, Some(Guard::Absent)).await;
-            let index = recorded.map_err(|error| Stop::at_record(step.id, error))?;
-            intention = Some((records, index.ok_or_else(|| Stop::conflict(step))?));
-        }
-        let index = match change(client, step).await {
-            Ok(Some(index)) => index,
-            Err(error) if !error.is_not_applied() => {
-                let state = format!("it is unknown whether {} is {}", step.id, step.action().past());
-                return Err(Stop { state, failure: error.into() });
-            }
-            unwritten => {
-                // The intention must not claim what somebody else has created meanwhile.
-                if let Some((records, index)) = intention {
-                    let _ = records.forget(step.id, index).await;
+    let records_of = |step: &Step<'_>| records.as_ref().filter(|_| step.is_recorded());
+    let mut done = 0;
+    while let group @ [_, ..] = next_group(&plan.steps, done) {
+        let results = join_all(group.iter().map(|step| write_step(client, records_of(step), step))).await;
+        let (mut finishing, mut stops) = (Vec::new(), Vec::new());
+        for (step, result) in group.iter().zip(results) {
+            match result {
+                Ok(index) => {
+                    on_written(step);
+                    finishing.extend(records_of(step).map(|records| records.finish(step, index)));
                 }
-                return Err(
-                    unwritten.map_or_else(|error| Stop::before(step, error.into()), |_| Stop::conflict(step))
-                );
+                Err(stop) => stops.push(stop),
             }
-        };
-        on_written(step);
-        let recorded = match records {
-            Some(records) if step.action() == Action::Create => {
-                records.put(step.id, Claim::CreatedAt(index), None).await.map(drop)
-            }
-            Some(records) => records.forget_item(step).await,
-            None => Ok(()),
-        };
-        recorded.map_err(|error| Stop::at_record(step.id, error))?;
+        }
+        stops.extend(join_all(finishing).await.into_iter().filter_map(Result::err));
+        if let Some(stop) = stops.into_iter().reduce(Stop::and) {
+            return Err(stop);
+        }
+        done += group.len();
     }
     Ok(())
+}
+
+/// Steps after the first `done` that are sent together, so that they share the servers' flushes.
+///
+/// Groups grow with the progress. A refusal that would meet every item thus ends the run after few requests.
+fn next_group<'a, 'b>(steps: &'a [Step<'b>], done: usize) -> &'a [Step<'b>] {
+    let are_independent = |one: &Step<'_>, other: &Step<'_>| {
+        (one.id.kind, one.after.is_some()) == (other.id.kind, other.after.is_some())
+            && matches!(
+                one.id.kind,
+                Kind::Policy | Kind::Role | Kind::Key | Kind::Config(ConfigKind::ServiceIntentions)
+            )
+    };
+    let end = steps.len().min(done + (done / 4).clamp(1, CONCURRENT_CALLS));
+    steps[done..end].chunk_by(are_independent).next().unwrap_or_default()
+}
+
+/// Makes one change, after the set's record has announced it. Returns the create index of a new item.
+async fn write_step(client: &Client, records: Option<&Records<'_>>, step: &Step<'_>) -> Result<u64, Stop> {
+    let mut intention = None;
+    if let (Some(records), Some(after)) = (records, &step.after) {
+        let claim = Claim::Creating(diff::checksum(&after.view));
+        let recorded = records.put(step.id, claim, Some(Guard::Absent)).await;
+        let index = recorded.map_err(|error| Stop::at_record(step.id, error))?;
+        intention = Some((records, index.ok_or_else(|| Stop::conflict(step))?));
+    }
+    match change(client, step).await {
+        Ok(Some(index)) => Ok(index),
+        Err(error) if !error.is_not_applied() => {
+            let state = format!("it is unknown whether {} is {}", step.id, step.action().past());
+            Err(Stop { state, failure: error.into(), is_unknown: true })
+        }
+        unwritten => {
+            // The intention must not claim what somebody else has created meanwhile.
+            if let Some((records, index)) = intention {
+                let _ = records.forget(step.id, index).await;
+            }
+            Err(unwritten.map_or_else(|error| Stop::before(step, error.into()), |_| Stop::conflict(step)))
+        }
+    }
 }
 
 /// Requests of a plan, for their preview. That takes no creations, so a removal that one may replace is left out.
@@ -211,6 +241,16 @@ impl Records<'_> {
         put_key(self.client, self.set.key(id), value, 0, guard).await
     }
 
+    /// Completes the record of a step that was written at this index.
+    async fn finish(&self, step: &Step<'_>, index: u64) -> Result<(), Stop> {
+        let recorded = if step.action() == Action::Create {
+            self.put(step.id, Claim::CreatedAt(index), None).await.map(drop)
+        } else {
+            self.forget_item(step).await
+        };
+        recorded.map_err(|error| Stop::at_record(step.id, error))
+    }
+
     /// Removes a record, unless another run has written it since this index.
     async fn forget(&self, id: &ItemId, index: u64) -> Result<(), Error> {
         self.client.kv.delete_if(self.set.key(id), Guard::ModifyIndex(index)).await.map(drop)
@@ -238,7 +278,7 @@ impl Records<'_> {
 
 impl Stop {
     fn before(step: &Step<'_>, failure: Failure) -> Self {
-        Self { state: format!("{} is not {}", step.id, step.action().past()), failure }
+        Self { state: format!("{} is not {}", step.id, step.action().past()), failure, is_unknown: false }
     }
 
     fn conflict(step: &Step<'_>) -> Self {
@@ -246,6 +286,13 @@ impl Stop {
     }
 
     fn at_record(id: &ItemId, error: Error) -> Self {
-        Self { state: format!("the set's record of {id} may be unfinished"), failure: error.into() }
+        let state = format!("the set's record of {id} may be unfinished");
+        Self { state, failure: error.into(), is_unknown: false }
+    }
+
+    /// Joins two stops of one group. An unknown outcome decides the exit code.
+    fn and(self, later: Self) -> Self {
+        let state = format!("{}; {}", self.state, later.state);
+        Self { state, ..if later.is_unknown && !self.is_unknown { later } else { self } }
     }
 }
