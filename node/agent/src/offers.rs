@@ -9,6 +9,7 @@
 //! brings it back. Rows that the agent never offered are left alone.
 
 mod content;
+mod difference;
 mod plan;
 mod rights;
 mod sidecars;
@@ -25,6 +26,7 @@ use spine_server::{config::Secret, definitions::Definitions};
 
 pub(super) use self::{
     content::Content,
+    difference::{Difference, Sides},
     plan::{Reason, Step, StepRequest},
     rights::{KnownRights, Right},
     sidecars::SidecarOffer,

@@ -23,7 +23,7 @@ use super::{
     kept::index_of,
     lease::Presence,
     native::{remove_predecessors, send_sidecar, set_move_unfinished},
-    offers::{Offers, Origin, Reason, Row, Step, StepRequest},
+    offers::{Difference, Offers, Origin, Reason, Row, Sides, Step, StepRequest},
     reads::{Tick, Version},
     servers::{Answer, Lane, ServerRequest, Verdict},
     statements::Inquiry,
@@ -31,7 +31,7 @@ use super::{
     tokens::{Token, TokenHash, TokenKind},
 };
 
-/// Time after which the offers are compared although nothing has changed, and a refused step is sent again.
+/// Time after which all offers are compared although nothing has changed, and a refused step is sent again.
 const INTERVAL: Duration = Duration::from_mins(1);
 /// Pause after each change, so that a burst of them is read and compared once.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
@@ -196,10 +196,11 @@ pub(super) async fn run(host: Arc<Host>) {
     let mut catalog = host.catalog.subscribe();
     let mut store = host.store.subscribe();
     let mut tokens = host.tokens.subscribe();
+    let mut agreed = None;
     loop {
         let mut again = Instant::now() + INTERVAL;
         // Nothing wakes this task when a server returns.
-        if has_work(&host)
+        if has_work(&host, &mut agreed)
             && (!host.servers.may_have_leader()
                 || round(&host, &host.sync_lock.write().await, Removals::Always).await.is_err())
         {
@@ -212,7 +213,7 @@ pub(super) async fn run(host: Arc<Host>) {
             _ = catalog.changed() => {}
             _ = store.changed() => {}
             _ = tokens.changed() => host.pauses.lock().end_all(),
-            () = sleep_until(again) => {}
+            () = sleep_until(again) => agreed = None,
         }
         sleep(SETTLE_TIME).await;
     }
@@ -236,15 +237,22 @@ pub(super) async fn before_return(host: &Host) -> Result<(), Interruption> {
 }
 
 /// True if a round would do something. The known catalog may be outdated, so this decides nothing else.
-fn has_work(host: &Host) -> bool {
+///
+/// `agreed` keeps the store and the catalog in which the last comparison without a difference was made.
+fn has_work(host: &Host, agreed: &mut Option<(Arc<Stored>, Arc<Catalog>)>) -> bool {
     let Some(catalog) = host.catalog.borrow().clone() else { return false };
-    let before = host.store.get();
-    let mut offers = before.offers.clone();
-    offers.learn(&catalog);
-    let steps = offers.plan(&catalog);
+    let stored = host.store.get();
+    let now = Sides { offers: &stored.offers, catalog: &catalog };
+    let difference = match agreed {
+        Some((stored, catalog)) => Difference::since(Sides { offers: &stored.offers, catalog }, now),
+        None => Difference::of(now),
+    };
+    if difference.is_empty() && catalog.is_complete {
+        *agreed = Some((stored, catalog));
+    }
     let mut pauses = host.pauses.lock();
-    pauses.keep_refusals_of(&steps);
-    offers != before.offers || steps.iter().flatten().any(|step| !pauses.holds(step))
+    pauses.keep_refusals_of(&difference.steps);
+    difference.changes_offers || difference.steps.iter().any(|step| !pauses.holds(step))
 }
 
 /// Condition under which a round removes rows.
@@ -440,9 +448,9 @@ impl Pauses {
     }
 
     /// Forgets the pauses that have ended, and the refusals of rows that no longer differ.
-    fn keep_refusals_of(&mut self, steps: &[Vec<Step>]) {
+    fn keep_refusals_of(&mut self, steps: &[Step]) {
         self.0.retain(|row, pause| match pause.refusal {
-            Some(_) => steps.iter().flatten().any(|step| step.row == *row),
+            Some(_) => steps.iter().any(|step| step.row == *row),
             None => Instant::now() < pause.until,
         });
     }

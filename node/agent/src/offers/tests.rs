@@ -1,6 +1,6 @@
 //! Random histories of a host and a catalog in memory, which has a real server's rules.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
 use axum::{body::Body, http::Request};
 use proptest::{prelude::*, sample::select};
@@ -21,13 +21,13 @@ use crate::{
     tokens::TokenHash,
 };
 
-/// Cluster in memory, with the host `h`.
-struct Cluster(ConsulService);
+/// Cluster in memory, with the host `h`, and the last offers and catalog that agreed.
+struct Cluster(ConsulService, RefCell<(Offers, Catalog)>);
 
 impl Cluster {
     async fn new() -> Self {
         let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-        let cluster = Self(ConsulService::new(local, spine_fixtures::consul::settings()));
+        let cluster = Self(ConsulService::new(local, spine_fixtures::consul::settings()), RefCell::default());
         cluster.register_host().await;
         cluster
     }
@@ -56,8 +56,20 @@ impl Cluster {
         assert_eq!(self.send("PUT", "/v1/agent/service/register", &service.to_string()).await.0, 200);
     }
 
+    /// Checks that a comparison of the changed rows finds what one of all rows finds.
+    async fn compare(&self, offers: &Offers) {
+        let catalog = self.catalog().await;
+        let (now, mut agreed) = (Sides { offers, catalog: &catalog }, self.1.borrow_mut());
+        let difference = Difference::of(now);
+        assert_eq!(Difference::since(Sides { offers: &agreed.0, catalog: &agreed.1 }, now), difference);
+        if difference.is_empty() {
+            *agreed = (offers.clone(), catalog);
+        }
+    }
+
     /// One round of the agent. Returns the number of its requests.
     async fn round(&self, offers: &mut Offers) -> usize {
+        self.compare(offers).await;
         let catalog = self.catalog().await;
         offers.learn(&catalog);
         // The steps of a group are sent at once, so they may arrive in another order.
@@ -67,6 +79,7 @@ impl Cluster {
             let (status, text) = self.send("PUT", &put_of(step).target, &put_of(step).body).await;
             assert!(status == 200 || (status == 404 && step.reason == Reason::Retired), "{step:?}: {text:?}");
             offers.confirm(step, catalog.node_created);
+            self.compare(offers).await;
             // No service is ever listed without its maintenance.
             let now = self.catalog().await;
             // Nor does one that is being removed lose its checks first, and pass without them.
@@ -191,6 +204,7 @@ async fn play(events: Vec<Event>) {
                 offers = serde_json::from_str(&serde_json::to_string(&offers).unwrap()).unwrap();
             }
         }
+        cluster.compare(&offers).await;
     }
     // A check that moves away from a service which is removed goes with it, and returns in the second round.
     for _ in 0..2 {
@@ -215,6 +229,30 @@ proptest! {
         events in prop::collection::vec(event(), 1..25),
     ) {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(play(events));
+    }
+}
+
+#[tokio::test]
+async fn a_change_of_any_row_is_found_beside_unchanged_ones() {
+    let (cluster, mut offers) = (Cluster::new().await, Offers::default());
+    let meshed =
+        |name| json!({"Name": name, "Port": 80, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}});
+    offers.apply_files(&files(&["a", "b", "c"].map(meshed), true));
+    for (target, body) in [
+        ("/v1/catalog/deregister", json!({"Node": "h", "ServiceID": "a-sidecar-proxy"})),
+        ("/v1/catalog/deregister", json!({"Node": "h", "CheckID": "service:b"})),
+        ("/v1/agent/check/register", json!({"Name": "x", "ID": "service:c", "ServiceID": "b", "TTL": "1h"})),
+        ("/v1/agent/service/register", json!({"Name": "c", "Port": 81})),
+        ("/v1/agent/service/deregister/c-sidecar-proxy", Value::Null),
+    ] {
+        for _ in 0..3 {
+            cluster.round(&mut offers).await;
+        }
+        assert_eq!(cluster.1.borrow().0, offers, "the rounds have ended in agreement");
+        assert_eq!(cluster.send("PUT", target, &body.to_string()).await.0, 200);
+        let catalog = cluster.catalog().await;
+        assert!(!Difference::of(Sides { offers: &offers, catalog: &catalog }).is_empty(), "{target} {body}");
+        cluster.compare(&offers).await;
     }
 }
 
