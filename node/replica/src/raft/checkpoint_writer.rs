@@ -52,6 +52,8 @@ pub struct NewestCheckpoint {
     older_stream_bytes: u64,
     /// Log index of the checkpoint. 0 for generation 0.
     position: u64,
+    /// Size of its state in bytes. Unknown for a received one.
+    state_bytes: Option<u64>,
 }
 
 impl NewestCheckpoint {
@@ -61,6 +63,7 @@ impl NewestCheckpoint {
             stream_bytes: loaded.stream_bytes,
             older_stream_bytes: loaded.stream_bytes,
             position: loaded.applied.position.map_or(0, |position| position.index),
+            state_bytes: Some(loaded.applied.state.bytes()),
         }
     }
 }
@@ -110,8 +113,7 @@ impl CheckpointWriter {
                 Some(received) = self.received.recv() => self.write_received(received).await,
                 _ = due_check.tick() => {
                     self.consensus.drop_expired_snapshots();
-                    let state_bytes = self.consensus.applied().borrow().state.bytes();
-                    let due = schedule.check(self.logged(), state_bytes);
+                    let due = schedule.check(self.logged(), self.loaded_bytes());
                     if due && self.clock.monotonic() >= not_before && self.write().await.is_err() {
                         not_before = self.clock.monotonic() + FAILURE_DELAY;
                     }
@@ -126,6 +128,13 @@ impl CheckpointWriter {
 
     fn logged(&self) -> u64 {
         self.log.state().stream_bytes.saturating_sub(self.newest.stream_bytes)
+    }
+
+    /// Size of the state against which the log is weighed: that of the newest checkpoint, unless it has shrunk since.
+    /// A state that grows with each write would always stay ahead of its log.
+    fn loaded_bytes(&self) -> u64 {
+        let present = self.consensus.applied().borrow().state.bytes();
+        self.newest.state_bytes.map_or(present, |bytes| bytes.min(present))
     }
 
     /// Writes a checkpoint of the applied state, and purges the log before it. Returns its log position.
@@ -143,11 +152,13 @@ impl CheckpointWriter {
         // A state keeps all rows in memory that have changed since. openraft only needs the position.
         let without_state = Box::new(Applied { state: State::new(), ..applied.clone() });
         let (identity, held) = (self.identity, self.memory.keep(&applied.state));
+        let state_bytes = applied.state.bytes();
         let write = move |checkpoints: &Checkpoints| {
             let _held = held;
             checkpoints.write(&identity, &applied, stream_bytes)
         };
         let covered = Box::pin(self.write_timed(position, stream_bytes, write)).await?;
+        self.newest.state_bytes = Some(state_bytes);
         let reported = self.consensus.checkpointed(&without_state, covered, self.exceeds_log_limit());
         reported.await.map_err(|error| Arc::from(error.to_string()))?;
         Ok(position)
@@ -214,8 +225,12 @@ impl CheckpointWriter {
         let written = self.home.blocking(write).await.map_err(|error| why(&error))?;
         let (generation, covered) = written.map_err(|error| why(&error))?;
         tracing::debug!(generation = generation.0, position, covered, "checkpoint verified");
-        self.newest =
-            NewestCheckpoint { stream_bytes, older_stream_bytes: self.newest.stream_bytes, position };
+        self.newest = NewestCheckpoint {
+            stream_bytes,
+            older_stream_bytes: self.newest.stream_bytes,
+            position,
+            state_bytes: None,
+        };
         Ok(covered)
     }
 
