@@ -136,6 +136,12 @@ impl Site {
         self.must(machine, &format!("kill {id}; wait {id}"));
     }
 
+    /// Ends the server or the agent of a machine like a crash.
+    pub(crate) fn kill(&mut self, machine: &str) {
+        let id = self.running.remove(machine).unwrap();
+        self.ends_with(137, machine, &format!("kill -9 {id}; wait {id}"));
+    }
+
     /// Home directory of a machine. All machines see it under this path.
     pub(crate) fn home(&self, machine: &str) -> String {
         self.place.path().join(machine).display().to_string()

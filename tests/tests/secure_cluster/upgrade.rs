@@ -30,6 +30,64 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
 }
 
 #[test]
+fn the_previous_release_reads_the_files_of_killed_servers_and_agents() {
+    let release = release::previous();
+    release.binary();
+    namespace::sealed("upgrade::the_previous_release_reads_the_files_of_killed_servers_and_agents", || {
+        let mut site = Site::new();
+        for machine in SERVERS.into_iter().chain([HOST]) {
+            downgrade(&mut site, machine, &release);
+        }
+        site.set_up("all", "");
+        let grant = site.grant("--write service:checkout --write key:app/ --read node:web7");
+        let invitation = site.invite(LAPTOP, "host", "");
+        site.start_agent(&format!("--join {invitation}"));
+        let restart_all = |site: &mut Site, end: fn(&mut Site, &str), switch: &dyn Fn(&mut Site, &str)| {
+            for machine in [HOST].into_iter().chain(SERVERS) {
+                end(site, machine);
+                switch(site, machine);
+            }
+            for server in SERVERS {
+                site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
+            }
+            for server in SERVERS {
+                site.until_logged(server, "· ready");
+            }
+            site.start_agent("");
+        };
+        restart_all(&mut site, Site::stop, &upgrade);
+
+        // Servers at rest write a checkpoint after these 10 MB. The later writes are only in the log.
+        site.must(
+            LAPTOP,
+            "printf '%0500000d' 7 > large; for n in {1..20}; do spine kv put app/$n --file large; done",
+        );
+        for server in SERVERS {
+            site.until_logged(server, "checkpoint written");
+        }
+        site.must(LAPTOP, "spine kv put app/color blue");
+        let agent = |path: &str| format!("curl -f 'localhost:8500/v1/agent/{path}?token={grant}'");
+        for id in ["kept", "removed"] {
+            let body = format!(r#"{{"Name": "checkout", "ID": "{id}"}}"#);
+            site.must(HOST, &format!("{} -X PUT -d '{body}'", agent("service/register")));
+        }
+        must_serve(&mut site, &grant);
+        site.must(HOST, &format!("{} -X PUT", agent("service/deregister/removed")));
+
+        restart_all(&mut site, Site::kill, &|site, machine| downgrade(site, machine, &release));
+        must_serve(&mut site, &grant);
+        site.must(LAPTOP, "[ $(spine kv get app/20) = $(cat large) ]");
+        let services = site.says(0, HOST, &agent("services"), r#""ID":"kept""#);
+        assert!(!services.contains("removed"), "{services}");
+        // Either release would go on without a file that it can't read.
+        for log in SERVERS.into_iter().chain([HOST]).map(|machine| site.log(machine)) {
+            let complaints = ["failed its verification", "a file is ignored", "can't read the store"];
+            assert!(!complaints.iter().any(|complaint| log.contains(complaint)), "{log}");
+        }
+    });
+}
+
+#[test]
 fn the_default_mode_of_the_previous_release_closes_the_keys_unless_it_is_chosen() {
     let release = release::named("0.7.0");
     release.binary();
