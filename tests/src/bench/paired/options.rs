@@ -19,6 +19,8 @@ pub(crate) struct Options {
     pub(crate) peer_program: Program,
     pub(crate) rnacos: Option<Program>,
     pub(crate) previous_release: Option<Program>,
+    /// etcd's tool `benchmark`.
+    pub(crate) etcd_tool: Option<PathBuf>,
     pub(crate) plan: Plan,
     pub(crate) parts: Vec<&'static Part>,
     column: Option<Column>,
@@ -37,6 +39,7 @@ impl Options {
             peer_program: peer.program()?,
             rnacos: Program::named_in("RNACOS_BIN")?,
             previous_release: Program::named_in("SPINE_OLD_BIN")?,
+            etcd_tool: env::var_os("ETCD_BENCHMARK_BIN").map(PathBuf::from),
             plan: Plan::WHOLE,
             parts: peer.parts().iter().collect(),
             column: None,

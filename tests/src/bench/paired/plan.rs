@@ -47,6 +47,7 @@ impl Plan {
             "breadth",
             "puts",
             "ranges",
+            "tool",
             "txns",
             "watches",
             "idle-watchers",

@@ -146,6 +146,12 @@ impl Cluster {
         ensure(refused, || "a put without a token was accepted".into())
     }
 
+    /// Options with which etcd's tool may write all keys. Without credentials it needs none.
+    pub(crate) async fn tool_login(&self) -> BenchResult<Vec<String>> {
+        let Some(credentials) = &self.credentials else { return Ok(Vec::new()) };
+        credentials.add_tool_user(&self.channel(0, User::Root).await?).await
+    }
+
     async fn open(&self, at: usize, token: Option<http::HeaderValue>) -> BenchResult<Channel> {
         let tls = self.credentials.as_ref().map(|credentials| &credentials.tls);
         Channel::open(self.processes.address(at), tls, token).await

@@ -85,6 +85,15 @@ impl Credentials {
         command.args(self.keys.options(&files));
     }
 
+    /// Makes a user for etcd's tool, whose keys have no prefix. Returns the tool's options for that user.
+    pub(crate) async fn add_tool_user(&self, root: &Channel) -> BenchResult<Vec<String>> {
+        add_user(root, "tool").await?;
+        grant(root, "tool", "\0", "\0").await?;
+        let mut options = self.keys.options(&[("--cacert", "ca.pem")]);
+        options.extend(["--user".into(), format!("tool:{PASSWORD}")]);
+        Ok(options)
+    }
+
     /// Gets new tokens from etcd. A server forgets them when it restarts.
     pub(crate) async fn log_in(&self, channel: &Channel) -> BenchResult {
         for user in User::ALL {
@@ -100,25 +109,25 @@ impl Credentials {
 /// Makes etcd's users, each with a role of the same name, and enables authentication.
 pub(crate) async fn enable_auth(channel: &Channel) -> BenchResult {
     for name in User::ALL.map(User::name) {
-        let user = AuthUserAddRequest {
-            name: name.clone(),
-            password: PASSWORD.into(),
-            ..AuthUserAddRequest::default()
-        };
-        channel.call::<()>("/etcdserverpb.Auth/UserAdd", &user).await?;
-        let role = AuthRoleAddRequest { name: name.clone() };
-        channel.call::<()>("/etcdserverpb.Auth/RoleAdd", &role).await?;
-        let both = AuthUserGrantRoleRequest { user: name.clone(), role: name };
-        channel.call::<()>("/etcdserverpb.Auth/UserGrantRole", &both).await?;
+        add_user(channel, &name).await?;
     }
-    let right = AuthRoleGrantPermissionRequest {
-        name: User::Client.name(),
-        perm: Some(Permission {
-            perm_type: permission::Type::Readwrite.into(),
-            key: "bench/".into(),
-            range_end: "bench0".into(),
-        }),
-    };
-    channel.call::<()>("/etcdserverpb.Auth/RoleGrantPermission", &right).await?;
+    grant(channel, &User::Client.name(), "bench/", "bench0").await?;
     channel.call("/etcdserverpb.Auth/AuthEnable", &()).await
+}
+
+async fn add_user(channel: &Channel, name: &str) -> BenchResult {
+    let user =
+        AuthUserAddRequest { name: name.into(), password: PASSWORD.into(), ..AuthUserAddRequest::default() };
+    channel.call::<()>("/etcdserverpb.Auth/UserAdd", &user).await?;
+    channel.call::<()>("/etcdserverpb.Auth/RoleAdd", &AuthRoleAddRequest { name: name.into() }).await?;
+    let both = AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
+    channel.call("/etcdserverpb.Auth/UserGrantRole", &both).await
+}
+
+/// Lets a role read and write a range of keys.
+async fn grant(channel: &Channel, role: &str, key: &'static str, range_end: &'static str) -> BenchResult {
+    let perm_type = permission::Type::Readwrite.into();
+    let perm = Some(Permission { perm_type, key: key.into(), range_end: range_end.into() });
+    let right = AuthRoleGrantPermissionRequest { name: role.into(), perm };
+    channel.call("/etcdserverpb.Auth/RoleGrantPermission", &right).await
 }

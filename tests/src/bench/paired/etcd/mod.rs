@@ -13,6 +13,7 @@ mod native;
 mod reports;
 mod state;
 mod steady_puts;
+mod tool;
 mod watches;
 
 use self::cluster::Cluster;
@@ -32,6 +33,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part::new("idle", |step| Box::pin(state::idle(step))),
     Part::new("puts", |step| Box::pin(kv::puts(step))).also_in_production(),
     Part::new("ranges", |step| Box::pin(kv::ranges(step))).also_in_production(),
+    Part::new("tool", |step| Box::pin(tool::measure(step))).also_in_production(),
     Part::new("native", |step| Box::pin(native::measure(step))).also_in_production(),
     Part::new("txns", |step| Box::pin(kv::txns(step))).also_in_production(),
     Part::new("watches", |step| Box::pin(watches::events(step))).also_in_production(),
