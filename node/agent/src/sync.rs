@@ -31,7 +31,7 @@ use super::{
     tokens::{Token, TokenHash, TokenKind},
 };
 
-/// Time after which all offers are compared although nothing has changed, and a refused step is sent again.
+/// Time after which all offers are compared, changed or not, and a refused step is sent again.
 const INTERVAL: Duration = Duration::from_mins(1);
 /// Pause after each change, so that a burst of them is read and compared once.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
@@ -196,9 +196,12 @@ pub(super) async fn run(host: Arc<Host>) {
     let mut catalog = host.catalog.subscribe();
     let mut store = host.store.subscribe();
     let mut tokens = host.tokens.subscribe();
-    let mut agreed = None;
+    let (mut agreed, mut all_due) = (None, Instant::now());
     loop {
-        let mut again = Instant::now() + INTERVAL;
+        if all_due <= Instant::now() {
+            (agreed, all_due) = (None, Instant::now() + INTERVAL);
+        }
+        let mut again = all_due;
         // Nothing wakes this task when a server returns.
         if has_work(&host, &mut agreed)
             && (!host.servers.may_have_leader()
@@ -213,7 +216,7 @@ pub(super) async fn run(host: Arc<Host>) {
             _ = catalog.changed() => {}
             _ = store.changed() => {}
             _ = tokens.changed() => host.pauses.lock().end_all(),
-            () = sleep_until(again) => agreed = None,
+            () = sleep_until(again) => {}
         }
         sleep(SETTLE_TIME).await;
     }

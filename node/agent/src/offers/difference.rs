@@ -1,7 +1,7 @@
 //! Search for work that visits only what has changed since offers and catalog last agreed.
 //!
 //! [`Offers::learn`] and [`Offers::plan`] decide about an instance by its own rows, its checks and its sidecar. So both
-//! run on copies without the instances for which all of these are as they were.
+//! first run on copies without the instances for which all of these are as they were.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,9 @@ impl Difference {
             return Self::of(now);
         }
         let (offers, catalog) = now.restricted(&changed_instances(agreed, now));
-        Self::of(Sides { offers: &offers, catalog: &catalog })
+        let of_changed = Self::of(Sides { offers: &offers, catalog: &catalog });
+        // The copies may show work that isn't there: the two sides may have an adopted check at different instances.
+        if of_changed.is_empty() { of_changed } else { Self::of(now) }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
