@@ -48,6 +48,8 @@ use crate::{
 
 /// Greatest number of calls in progress, of those that are made for each item.
 const CONCURRENT_CALLS: usize = 32;
+/// Content that those calls may carry together. They share the connection, and each has its own timeout.
+const CONCURRENT_BYTES: usize = 512 << 10;
 
 /// Make the cluster match files.
 #[derive(Args, Debug)]
@@ -225,6 +227,17 @@ struct ChangeRow<'a> {
     name: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     diff: Option<Vec<String>>,
+}
+
+/// Number of calls for these items that may be in progress at once.
+fn concurrent_calls<'a>(items: impl IntoIterator<Item = &'a item::Item>) -> usize {
+    let sizes = items.into_iter().map(|item| match &item.content {
+        item::Content::Key { value, .. } => value.len(),
+        item::Content::Object(_, fields) => fields.to_string().len(),
+        item::Content::Config(_, json) => json.len(),
+        item::Content::Registration(_) => 0,
+    });
+    (CONCURRENT_BYTES / sizes.fold(1, usize::max)).clamp(1, CONCURRENT_CALLS)
 }
 
 /// Items that files define for this command, and their problems. `None` if they have no such item.

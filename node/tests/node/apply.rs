@@ -660,6 +660,18 @@ fn a_stop_among_many_keys_names_each_conflict_and_counts_what_is_written() {
 }
 
 #[test]
+fn large_values_are_written_one_at_a_time() {
+    let site = Site::start();
+    let value = "x".repeat(300 << 10);
+    let keys: Vec<_> =
+        (10..22).map(|number| format!("key \"k/{number}\" {{ value = \"{value}\" }}")).collect();
+    site.write("keys.hcl", keys.join("\n"));
+    let mut stored = Vec::new();
+    site.run("apply -f ./keys.hcl", TOKEN, b"", |_| stored.push(site.keys("k/").as_array().unwrap().len()));
+    assert_eq!(stored[..12], Vec::from_iter(1..=12));
+}
+
+#[test]
 fn a_set_keeps_its_items_through_a_crash_after_each_write() {
     let site = Site::start();
     write_all_kinds(&site);

@@ -20,7 +20,7 @@ use spine_model::objects::{BindingRule, Link, Role, Stored, Token};
 use spine_server::unquoted::without_values;
 
 use super::{
-    CONCURRENT_CALLS,
+    CONCURRENT_CALLS, concurrent_calls,
     external::instance_id,
     item::{Content, Item, ItemId, Kind},
     plan::{Holder, Observed, Plan, Step, StoredInstance, StoredItem},
@@ -54,16 +54,15 @@ pub(super) async fn observe(
     }
     let ids: BTreeSet<_> =
         items.iter().map(|item| &item.id).chain(observed.records.keys()).cloned().collect();
-    let reads = ids.iter().map(|id| async move {
-        let stored = match id.kind.object() {
-            Some(kind) => client.objects().get(kind, id.object_name()).await?.as_ref().map(object),
-            None if id.kind == Kind::Key => client.kv.get(id.name.clone()).await?.as_ref().map(key),
-            None => None,
-        };
-        Ok::<_, Error>(stored.map(|stored| (id.clone(), stored)))
-    });
-    let found = concurrently(reads);
-    observed.stored = found.try_filter_map(future::ok).try_collect().await?;
+    let is_unlisted = |id: &&ItemId| items.binary_search_by(|item| item.id.cmp(id)).is_err();
+    // Only the files tell how large an item is likely to be.
+    let (unlisted, listed): (Vec<_>, Vec<_>) = ids.iter().partition(is_unlisted);
+    for (ids, width) in [(listed, concurrent_calls(items)), (unlisted, 1)] {
+        let mut found = concurrently(width, ids.into_iter().map(|id| read_item(client, id)));
+        while let Some(stored) = found.try_next().await? {
+            observed.stored.extend(stored);
+        }
+    }
     let kinds: BTreeSet<_> = ids.iter().map(|id| id.kind).collect();
     let has_chains = config_kinds().any(|kind| kind.is_in_chains() && kinds.contains(&Kind::Config(kind)));
     for kind in config_kinds() {
@@ -83,7 +82,6 @@ pub(super) async fn observe(
             observed.binding_rules.insert(rule.id, method);
         }
     }
-    let is_unlisted = |id: &&ItemId| items.binary_search_by(|item| item.id.cmp(id)).is_err();
     if observed.records.keys().filter(is_unlisted).any(|id| matches!(id.kind, Kind::Policy | Kind::Role)) {
         observed.holders = holders(client).await?;
     }
@@ -91,11 +89,22 @@ pub(super) async fn observe(
     Ok(observed)
 }
 
-/// Results of calls in their order, with some of them in progress at a time.
+/// Reads an object or a key. Other kinds are read as lists.
+async fn read_item(client: &Client, id: &ItemId) -> Result<Option<(ItemId, StoredItem)>, Error> {
+    let stored = match id.kind.object() {
+        Some(kind) => client.objects().get(kind, id.object_name()).await?.as_ref().map(object),
+        None if id.kind == Kind::Key => client.kv.get(id.name.clone()).await?.as_ref().map(key),
+        None => None,
+    };
+    Ok(stored.map(|stored| (id.clone(), stored)))
+}
+
+/// Results of calls in their order, with `width` of them in progress at a time.
 fn concurrently<'a, T: Send + 'a>(
+    width: usize,
     calls: impl Iterator<Item = impl Future<Output = T> + Send + 'a> + Send + 'a,
 ) -> BoxStream<'a, T> {
-    stream::iter(calls).buffered(CONCURRENT_CALLS).boxed()
+    stream::iter(calls).buffered(width).boxed()
 }
 
 fn unless_refused<T: Default>(answer: Result<T, Error>) -> Result<T, Error> {
@@ -160,7 +169,7 @@ async fn check_objects(
             (item, kind, answer, of_rules)
         })
     });
-    let mut checks = concurrently(checks);
+    let mut checks = concurrently(concurrent_calls(items), checks);
     while let Some((item, kind, answer, of_rules)) = checks.next().await {
         match answer {
             Ok(answer) if answer.changed => {
@@ -288,7 +297,8 @@ pub(super) async fn missing_rights(
         Ok(_) | Err(Error::Refused(_)) => {}
         Err(error) => return Err(error.into()),
     }
-    let problems = concurrently(plan.steps.iter().map(|step| missing_right(client, step, set)));
+    let problems =
+        concurrently(CONCURRENT_CALLS, plan.steps.iter().map(|step| missing_right(client, step, set)));
     Ok(problems.try_filter_map(future::ok).try_collect().await?)
 }
 

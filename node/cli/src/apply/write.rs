@@ -10,7 +10,7 @@ use spine_client::{
 use spine_core::ConfigKind;
 
 use super::{
-    CONCURRENT_CALLS, cluster, diff,
+    CONCURRENT_CALLS, cluster, concurrent_calls, diff,
     item::{Content, ItemId, Kind},
     plan::{Action, Plan, Repair, Step, StoredItem, WantedItem},
     record::{Claim, SetName},
@@ -72,14 +72,17 @@ pub(super) async fn carry_out<'a, 'b>(
 /// Groups grow with the progress. A refusal that would meet every item thus ends the run after few requests.
 fn next_group<'a, 'b>(steps: &'a [Step<'b>], done: usize) -> &'a [Step<'b>] {
     let are_independent = |one: &Step<'_>, other: &Step<'_>| {
-        (one.id.kind, one.after.is_some()) == (other.id.kind, other.after.is_some())
-            && matches!(
-                one.id.kind,
-                Kind::Policy | Kind::Role | Kind::Key | Kind::Config(ConfigKind::ServiceIntentions)
-            )
+        (one.id.kind, one.action()) == (other.id.kind, other.action())
+            && match one.id.kind {
+                // Two changes may move the right that this run needs from one to the other.
+                Kind::Policy | Kind::Role => one.action() != Action::Change,
+                kind => matches!(kind, Kind::Key | Kind::Config(ConfigKind::ServiceIntentions)),
+            }
     };
     let end = steps.len().min(done + (done / 4).clamp(1, CONCURRENT_CALLS));
-    steps[done..end].chunk_by(are_independent).next().unwrap_or_default()
+    let group = steps[done..end].chunk_by(are_independent).next().unwrap_or_default();
+    let written = group.iter().filter_map(|step| Some(step.after.as_ref()?.item));
+    &group[..group.len().min(concurrent_calls(written))]
 }
 
 /// Makes one change, after the set's record has announced it. Returns the create index of a new item.
