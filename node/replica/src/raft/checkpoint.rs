@@ -26,9 +26,8 @@ use crate::startup::identity::Identity;
 
 /// Minimum bytes of log between two checkpoints.
 pub(crate) const LOGGED_MIN: u64 = 32 << 20;
-/// Maximum bytes of log between two checkpoints. The history of the keys makes the state grow by more than is
-/// logged. Without this limit, no checkpoint would become due before the quota is reached. The log that is
-/// kept for two generations thus stays at about 1 GiB.
+/// Maximum bytes of log between two checkpoints. The log that is kept for two generations thus stays at about
+/// 1 GiB.
 pub(crate) const LOGGED_MAX: u64 = 512 << 20;
 /// Minimum bytes of log that are worth a checkpoint at a graceful stop.
 pub(crate) const LOGGED_AT_STOP: u64 = 1 << 20;

@@ -1,5 +1,5 @@
 //! Certificates and tokens of the production column. On both sides, the clients may only read and write
-//! `bench/`.
+//! `bench/`, except for etcd's tool.
 
 use std::{cell::RefCell, path::Path, process::Command};
 

@@ -119,7 +119,7 @@ pub(crate) async fn puts(step: &mut Step<'_>) -> BenchResult {
     let loads = [
         Load::new(PUT, 1, Targets::NONE),
         Load::new(PUT, 10, Targets::NONE),
-        // The targets for its rate and its processor time are set for etcd's own tool `benchmark`.
+        // The part `tool` judges its rate.
         Load::new(PUT, 100, Targets { p99: Some(Ratio(0.6)), ..Targets::NONE }),
         Load {
             connections: 100,

@@ -1,8 +1,9 @@
 //! Loads of etcd's own tool `benchmark`. It has Go's client, which takes more of the machine than our generator.
 
-use std::{path::Path, process::Command};
+use std::path::Path;
 
 use spine_tests::cluster::SERVERS;
+use tokio::process::Command;
 
 use super::{NAME, calls::KeySet, cluster::Cluster};
 use crate::{
@@ -14,7 +15,6 @@ use crate::{
         loads::{VALUE_BYTES, load_name},
         step::{Step, both},
     },
-    server::output_of,
 };
 
 const READ: KeySet = KeySet("tool");
@@ -76,7 +76,11 @@ impl Load {
         command.args(["--precise", "--endpoints", &endpoints.join(",")]);
 
         let before = processes.cpu_seconds()?;
-        let report = output_of(&mut command)?;
+        let output = command.kill_on_drop(true).output().await?;
+        ensure(output.status.success(), || {
+            format!("the tool has failed: {}", String::from_utf8_lossy(&output.stderr))
+        })?;
+        let report = String::from_utf8(output.stdout)?;
         processes.await_idle().await;
         let cpu = (processes.cpu_seconds()? - before) / float(self.requests);
         ensure(!report.contains("Error distribution"), || format!("requests have failed: {report}"))?;
