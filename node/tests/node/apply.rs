@@ -633,7 +633,7 @@ fn a_change_by_another_stops_the_run_and_a_repeat_finishes_it() {
 }
 
 #[test]
-fn a_stop_among_many_keys_names_each_conflict_and_counts_what_is_written() {
+fn a_stop_among_many_keys_counts_what_is_written_and_what_is_not() {
     let site = Site::start();
     let keys: Vec<_> = (100..400).map(|number| format!("key \"k/{number}\" {{ value = \"1\" }}")).collect();
     site.write("keys.hcl", keys.join("\n"));
@@ -644,8 +644,7 @@ fn a_stop_among_many_keys_names_each_conflict_and_counts_what_is_written() {
         }
     });
     // The group from k/283 to k/314 is the last one.
-    let stop =
-        "213 of 300 changes are written; key k/300 is not created; key k/302 is not created. Run the command";
+    let stop = "213 of 300 changes are written; key k/300 is not created; 1 more in progress may be unfinished. Run the command";
     assert!(said.contains(stop) && said.ends_with("exit 4\n"), "{said}");
     let created: Vec<_> = said.lines().filter_map(|line| line.strip_prefix("created key ")).collect();
     let expected =

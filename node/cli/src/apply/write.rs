@@ -23,10 +23,10 @@ use crate::{
 
 /// End of a run before its last step.
 pub(super) struct Stop {
-    /// Outcome of the steps at which it ended.
+    /// Outcome of the step at which it ended.
     pub(super) state: String,
     pub(super) failure: Failure,
-    /// True if one of them may have been written.
+    /// True if that step may have been written.
     is_unknown: bool,
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn carry_out<'a, 'b>(
             }
         }
         stops.extend(join_all(finishing).await.into_iter().filter_map(Result::err));
-        if let Some(stop) = stops.into_iter().reduce(Stop::and) {
+        if let Some(stop) = Stop::of_group(stops) {
             return Err(stop);
         }
         done += group.len();
@@ -293,9 +293,13 @@ impl Stop {
         Self { state, failure: error.into(), is_unknown: false }
     }
 
-    /// Joins two stops of one group. An unknown outcome decides the exit code.
-    fn and(self, later: Self) -> Self {
-        let state = format!("{}; {}", self.state, later.state);
-        Self { state, ..if later.is_unknown && !self.is_unknown { later } else { self } }
+    /// The first stop of a group, with the number of the others. An unknown outcome comes first, for its exit code.
+    fn of_group(stops: Vec<Self>) -> Option<Self> {
+        let others = stops.len().checked_sub(1)?;
+        let mut first = stops.into_iter().min_by_key(|stop| !stop.is_unknown)?;
+        if others > 0 {
+            first.state = format!("{}; {others} more in progress may be unfinished", first.state);
+        }
+        Some(first)
     }
 }
