@@ -235,9 +235,11 @@ proptest! {
 #[tokio::test]
 async fn a_change_of_any_row_is_found_beside_unchanged_ones() {
     let (cluster, mut offers) = (Cluster::new().await, Offers::default());
-    let meshed =
-        |name| json!({"Name": name, "Port": 80, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}});
-    offers.apply_files(&files(&["a", "b", "c"].map(meshed), true));
+    let meshed = |(name, port)| {
+        let sidecar = json!({"SidecarService": {"Port": port}});
+        json!({"Name": name, "Port": 80, "Check": {"TTL": "1h"}, "Connect": sidecar})
+    };
+    offers.apply_files(&files(&[("a", 9000), ("b", 0), ("c", 0)].map(meshed), true));
     for (target, body) in [
         ("/v1/catalog/deregister", json!({"Node": "h", "ServiceID": "a-sidecar-proxy"})),
         ("/v1/catalog/deregister", json!({"Node": "h", "CheckID": "service:b"})),
