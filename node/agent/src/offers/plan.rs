@@ -216,7 +216,8 @@ impl Offers {
         let port = self.kept_port(&offer.content);
         let sidecar = offer.content.sidecar.as_ref().and_then(|sidecar| catalog.instances.get(&sidecar.id));
         let has_port = port.zip(sidecar).is_none_or(|(port, row)| row.service.port == port);
-        let is_listed = service_is_listed(&offer.content, catalog).map(|is_listed| is_listed && has_port);
+        let is_intact = has_port && !sidecar.is_some_and(|row| self.is_overwritten(row));
+        let is_listed = service_is_listed(&offer.content, catalog).map(|is_listed| is_listed && is_intact);
         let reason = reason(&offer.source, catalog, is_listed)?;
         let content =
             port.into_iter().fold(ServiceOffer::clone(&offer.content), ServiceOffer::with_sidecar_port);

@@ -92,9 +92,11 @@ impl Offers {
         let mut ports = BTreeMap::new();
         for sidecar in self.services.values().filter_map(|offer| offer.content.sidecar.as_ref()) {
             let row = catalog.instances.get(&sidecar.id);
-            // A server's new choice doesn't count against the one that an Envoy may hold.
-            let given =
-                row.filter(|row| row.details.proxy.as_ref().is_some_and(|proxy| !proxy.has_assigned_port));
+            // Neither a server's new choice nor a foreign write counts against the port that an Envoy may hold.
+            let given = row.filter(|row| {
+                !self.is_overwritten(row)
+                    && row.details.proxy.as_ref().is_some_and(|proxy| !proxy.has_assigned_port)
+            });
             let port = given.map(|row| row.service.port).or(self.sidecar_ports.get(&sidecar.id).copied());
             if let Some(port) = port.or(row.map(|row| row.service.port)).filter(|_| sidecar.port == 0) {
                 ports.insert(sidecar.id.clone(), port);
@@ -113,6 +115,14 @@ impl Offers {
 
     fn has_instance(&self, id: &InstanceId, catalog: &Catalog) -> bool {
         self.services.contains_key(id) || catalog.instances.contains_key(id)
+    }
+
+    /// True if somebody else has replaced the row of a defined sidecar. Only a row that a server has made from the
+    /// definition ends with its instance, and the sidecar's own changes keep that mark.
+    pub(super) fn is_overwritten(&self, sidecar: &Instance) -> bool {
+        let own_offer = self.services.get(&sidecar.service.id);
+        own_offer.is_none_or(|offer| offer.source.origin == Origin::Adopted)
+            && !sidecar.details.proxy.as_ref().is_some_and(|proxy| proxy.ends_with_instance)
     }
 
     /// Port that the sidecar of a service has had, if its definition names none.

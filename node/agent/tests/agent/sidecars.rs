@@ -12,6 +12,7 @@ use http::Request;
 use http_body_util::{BodyExt, Full};
 use hyper::{body::Bytes, client::conn::http1};
 use hyper_util::rt::TokioIo;
+use serde_json::json;
 use spine_client::{Proxy, Registration, proto as v1};
 use spine_fixtures::{registrations::write_back, wait};
 use tokio::net::TcpStream;
@@ -150,6 +151,22 @@ async fn the_sidecar_of_a_file_keeps_its_port() {
     await_sidecars(&site, &ports([("web", 21000, &[9003]), ("api", 21001, &[9002])])).await;
     reload(&site, service("web", 9004) + &service("api", 9002));
     await_sidecars(&site, &ports([("web", 21000, &[9004]), ("api", 21001, &[9002])])).await;
+}
+
+#[tokio::test]
+async fn a_change_of_a_defined_sidecar_through_the_catalog_is_undone() {
+    let data = tempfile::tempdir().unwrap();
+    let site = Site::around(server(data.path(), 0).await, data, &[]).await;
+    define(site.data.path(), "service {\n name = \"web\"\n port = 80\n connect { sidecar_service {} }\n}\n");
+    site.agent.reload().unwrap();
+    await_sidecars(&site, &ports([("web", 21000, &[])])).await;
+    await_stored(&site, |store| store.contains("21000")).await;
+
+    let proxy = json!({"DestinationServiceName": "web", "DestinationServiceID": "web"});
+    let service = json!({"Service": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 9, "Proxy": proxy});
+    let body = json!({"Node": "web7", "SkipNodeUpdate": true, "Service": service});
+    put(http(&site.server), "/v1/catalog/register", &body.to_string()).await;
+    await_sidecars(&site, &ports([("web", 21000, &[])])).await;
 }
 
 #[tokio::test]
