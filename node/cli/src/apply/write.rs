@@ -26,7 +26,7 @@ pub(super) struct Stop {
     /// Outcome of the step at which it ended.
     pub(super) state: String,
     pub(super) failure: Failure,
-    /// True if that step may have been written.
+    /// True if that step, or its record, may have been written.
     is_unknown: bool,
 }
 
@@ -290,7 +290,7 @@ impl Stop {
 
     fn at_record(id: &ItemId, error: Error) -> Self {
         let state = format!("the set's record of {id} may be unfinished");
-        Self { state, failure: error.into(), is_unknown: false }
+        Self { state, is_unknown: !error.is_not_applied(), failure: error.into() }
     }
 
     /// The first stop of a group, with the number of the others. An unknown outcome comes first, for its exit code.
