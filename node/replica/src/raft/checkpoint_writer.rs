@@ -157,8 +157,7 @@ impl CheckpointWriter {
             let _held = held;
             checkpoints.write(&identity, &applied, stream_bytes)
         };
-        let covered = Box::pin(self.write_timed(position, stream_bytes, write)).await?;
-        self.newest.state_bytes = Some(state_bytes);
+        let covered = Box::pin(self.write_timed(position, stream_bytes, Some(state_bytes), write)).await?;
         let reported = self.consensus.checkpointed(&without_state, covered, self.exceeds_log_limit());
         reported.await.map_err(|error| Arc::from(error.to_string()))?;
         Ok(position)
@@ -184,7 +183,7 @@ impl CheckpointWriter {
                     &|_, _| {},
                 )
             };
-            self.write_timed(position, stream_bytes, write).await
+            self.write_timed(position, stream_bytes, None, write).await
         };
         let _ = done.send(result.map(|_| self.checkpoints.clone()));
     }
@@ -195,10 +194,11 @@ impl CheckpointWriter {
         &mut self,
         position: u64,
         stream_bytes: u64,
+        state_bytes: Option<u64>,
         write: impl FnOnce(&Checkpoints) -> Result<Generation, CheckpointError> + Send + 'static,
     ) -> Result<Option<u64>, Arc<str>> {
         let began = self.clock.monotonic();
-        let result = self.write_checkpoint(position, stream_bytes, write).await;
+        let result = self.write_checkpoint(position, stream_bytes, state_bytes, write).await;
         let took = self.clock.monotonic().saturating_sub(began);
         match &result {
             Ok(_) => {
@@ -217,6 +217,7 @@ impl CheckpointWriter {
         &mut self,
         position: u64,
         stream_bytes: u64,
+        state_bytes: Option<u64>,
         write: impl FnOnce(&Checkpoints) -> Result<Generation, CheckpointError> + Send + 'static,
     ) -> Result<Option<u64>, Arc<str>> {
         let why = |error: &dyn std::fmt::Display| Arc::from(error.to_string());
@@ -229,7 +230,7 @@ impl CheckpointWriter {
             stream_bytes,
             older_stream_bytes: self.newest.stream_bytes,
             position,
-            state_bytes: None,
+            state_bytes,
         };
         Ok(covered)
     }
