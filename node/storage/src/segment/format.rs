@@ -42,6 +42,8 @@ const NUMBER_MAX: u64 = 1 << 60;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"SPINELOG";
 const GROUP_MAGIC: &[u8; 8] = b"SPINEGRP";
+/// One block of padding.
+static ZEROS: [u8; SEGMENT_HEADER_BYTES] = [0; _];
 
 /// Rounds up to the next block boundary.
 pub(super) fn round_up(bytes: u64) -> u64 {
@@ -319,7 +321,9 @@ pub(super) fn encode_group<'a>(
     header.records =
         u32::try_from(places.len()).expect("each record has bytes, and those were counted above");
     header.encode_into(seal, offset, out);
-    out.resize(usize::try_from(round_up(out.len() as u64)).expect("it was a usize"), 0);
+    // Without optimization, `resize` would write these byte by byte, and take a twentieth of the tests' time.
+    let padding = round_up(out.len() as u64) - out.len() as u64;
+    out.extend_from_slice(&ZEROS[..usize::try_from(padding).expect("it is less than a block")]);
     (header, places)
 }
 
