@@ -1,6 +1,5 @@
 //! A watch that continues from a read at a past revision misses nothing.
 
-use spine_core::limits::LOG_EVENTS_MAX;
 use spine_proto::v1::{self, event::Change, topic::Topic};
 use tonic::Status;
 
@@ -47,9 +46,7 @@ async fn a_watch_from_a_past_read_has_the_later_changes_or_is_compacted() {
         assert_eq!(changed_after(&served, &header).await.unwrap(), ["app/c", "app/d"]);
     }
 
-    for number in 0..LOG_EVENTS_MAX {
-        served.registry.put_here("other", number.to_string()).await;
-    }
+    served.registry.overflow_change_log().await;
     for header in headers(&served, revision).await {
         let status = changed_after(&served, &header).await.unwrap_err();
         assert_eq!(status.metadata().get("spine-code").unwrap(), "compacted");

@@ -184,6 +184,16 @@ impl ScriptedRegistry {
         };
         self.local.propose(&Context::new(Dialect::Native), Command::Put(put)).await.unwrap().index.0
     }
+
+    /// Writes more than the change log keeps, so that it discards all earlier events. Returns the last index.
+    pub(crate) async fn overflow_change_log(&self) -> u64 {
+        const VALUE_BYTES: usize = 256 << 10;
+        let mut last = 0;
+        for number in 0..=spine_core::limits::SHORT_LOG_BYTES_MAX / VALUE_BYTES as u64 {
+            last = self.put_here("filler", number.to_string() + &"x".repeat(VALUE_BYTES)).await;
+        }
+        last
+    }
 }
 
 #[tonic::async_trait]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use spine_core::{Topic as Interest, limits::LOG_EVENTS_MAX};
+use spine_core::Topic as Interest;
 use spine_proto::v1::{self, event::Change, topic::Topic};
 use spine_registry::{
     Error, Read, Registry,
@@ -115,11 +115,7 @@ async fn a_watch_ends_when_the_server_stops() {
 #[tokio::test]
 async fn a_watch_from_a_discarded_index_fails_with_the_oldest_one() {
     let served = TestServer::start().await;
-    // This is more than the change log keeps, so it discards the oldest entries.
-    let mut last = 0;
-    for number in 0..=LOG_EVENTS_MAX {
-        last = served.registry.put_here("k", number.to_string()).await;
-    }
+    let last = served.registry.overflow_change_log().await;
     let status = {
         let mut told =
             served.watch().watch(watch_of(Topic::Nodes(v1::Nodes {}), Some(0))).await.unwrap().into_inner();
@@ -192,10 +188,7 @@ async fn a_waiting_cursor_skips_unrelated_changes() {
     let mut parked = Box::pin(cursor.next(Some(idle)));
     assert!(futures::poll!(&mut parked).is_pending());
     // While the cursor waits, the change log discards everything that it contained at the start.
-    let mut last = 0;
-    for number in 0..=LOG_EVENTS_MAX {
-        last = registry.put_here("k", number.to_string()).await;
-    }
+    let last = registry.overflow_change_log().await;
     assert_eq!(parked.as_mut().await.unwrap().through.0, last);
     drop(parked);
     assert_eq!(cursor.next(Some(idle)).await.unwrap().through.0, last);
