@@ -3,7 +3,7 @@
 //! A name doesn't prove that the test reaches the bound. But it leads everyone who changes a bound to its
 //! test. Rust tests name a bound by its path, `limits::NAME`; golden scripts name it in a comment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use proc_macro2::TokenTree;
 
@@ -12,13 +12,11 @@ use crate::source::{Source, each_stream, is_word};
 /// Bounds that neither a test nor a script names.
 pub(crate) fn unreached(limits: &[Source], sources: &[Source], scripts: &[String]) -> Vec<String> {
     let of_the_server = sources.iter().filter(|source| source.path.starts_with("node/"));
-    let named: Vec<String> = of_the_server.flat_map(named_in_tests).collect();
-    let is_named = |bound: &str| {
-        named.iter().any(|name| name == bound) || scripts.iter().any(|script| comments_name(script, bound))
-    };
+    let mut named: HashSet<String> = of_the_server.flat_map(named_in_tests).collect();
+    named.extend(scripts.iter().flat_map(|script| words_in_comments(script)).map(str::to_owned));
     let bounds = limits.iter().flat_map(|file| constants(file).into_iter().map(|bound| (&file.path, bound)));
     bounds
-        .filter(|(_, bound)| !is_named(bound))
+        .filter(|(_, bound)| !named.contains(bound))
         .map(|(path, bound)| {
             format!(
                 "{path}: no test names limits::{bound}: write one that goes past it and sees what becomes of that"
@@ -72,10 +70,9 @@ fn named_in_tests(source: &Source) -> Vec<String> {
         .collect()
 }
 
-fn comments_name(script: &str, bound: &str) -> bool {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
+fn words_in_comments(script: &str) -> impl Iterator<Item = &str> {
     let comments = script.lines().filter_map(|line| line.strip_prefix('#'));
-    comments.flat_map(|comment| comment.split(|c| !is_part(c))).any(|word| word == bound)
+    comments.flat_map(|comment| comment.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
 }
 
 #[cfg(test)]

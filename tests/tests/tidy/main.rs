@@ -43,34 +43,21 @@ fn cargo_install_finds_one_package_with_a_program() {
     assert_eq!(install::packages_with_programs(), ["spine-node"]);
 }
 
+/// These rules share a test, because reading all sources takes most of their time.
 #[test]
-fn paths_stay_where_they_belong() {
-    none(Source::all().iter().flat_map(crates::misplaced));
-}
-
-#[test]
-fn the_tables_of_the_core_do_not_import_each_other() {
-    none(Source::all().iter().flat_map(modules::violations));
-}
-
-#[test]
-fn dialects_read_only_through_views() {
-    none(Source::all().iter().flat_map(reads::violations));
-}
-
-#[test]
-fn nothing_is_read_without_a_bound() {
-    none(Source::all().iter().flat_map(whole_files::violations));
-}
-
-#[test]
-fn libraries_leave_the_default_crypto_provider_to_their_program() {
-    none(Source::all().iter().flat_map(providers::violations));
-}
-
-#[test]
-fn unsafe_code_is_only_where_it_is_allowed() {
-    none(Source::all().iter().flat_map(crates::unsafety));
+fn the_sources_keep_their_rules() {
+    let sources = Source::all();
+    let each = sources.iter().flat_map(|source| {
+        [
+            crates::misplaced(source),
+            crates::unsafety(source),
+            modules::violations(source),
+            reads::violations(source),
+            whole_files::violations(source),
+            providers::violations(source),
+        ]
+    });
+    none(each.flatten().chain(bounds::unreached(&limits(), &sources, &scripts())));
 }
 
 #[test]
@@ -128,21 +115,19 @@ fn every_part_of_the_definitions_is_explained() {
 
 /// The files `limits.rs` of the server's crates.
 fn limits() -> Vec<Source> {
-    let mut sources = Source::all();
-    sources.retain(|source| source.path.starts_with("node/") && source.path.ends_with("/src/limits.rs"));
-    assert!(sources.len() > 10);
-    sources
+    let mut files = tree::files();
+    files.retain(|path| path.starts_with("node/") && path.ends_with("/src/limits.rs"));
+    assert!(files.len() > 10);
+    files.iter().map(|path| Source::of(path)).collect()
 }
 
-#[test]
-fn every_bound_is_reached_by_a_test() {
+/// Golden scripts of the core and of the dialects.
+fn scripts() -> Vec<String> {
     let folders =
         ["node/core/tests/scripts/", "node/core/tests/bounds/", "node/core/tests/replay/"].map(String::from);
     let of_dialects =
         ["consul", "dns", "etcd", "native", "xds"].map(|name| format!("node/dialects/{name}/tests/scripts/"));
-    let scripts: Vec<String> =
-        folders.iter().chain(&of_dialects).flat_map(|folder| tree::scripts(folder)).collect();
-    none(bounds::unreached(&limits(), &Source::all(), &scripts));
+    folders.iter().chain(&of_dialects).flat_map(|folder| tree::scripts(folder)).collect()
 }
 
 #[test]
