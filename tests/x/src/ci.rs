@@ -4,7 +4,7 @@
 //! built before they begin, because a build would disturb them. The lints run beside them at idle priority.
 
 use crate::{
-    breaks, jepsen, lints,
+    breaks, lints,
     programs::{LOG, Lane, Program},
     run::{
         Plan::{self, Parallel, Sequence},
@@ -101,29 +101,7 @@ fn lane(workspace: &Workspace, selection: &Selection, lane: Lane) -> Vec<Stage> 
     selection.programs().filter(|program| program.lane == Some(lane)).flat_map(stages).collect()
 }
 
-/// Short runs of the harness in `jepsen/`, each with the paths that it tests most directly.
+/// The selected short runs of the harness in `jepsen/`.
 fn harness(workspace: &Workspace, selection: &Selection) -> Plan {
-    let run = |stage: Stage, subjects: &[&str]| {
-        let is_selected = selection.covers(subjects) || selection.covers(&["jepsen/src"]);
-        Plan::from(Vec::from_iter(is_selected.then_some(stage)))
-    };
-    Sequence(vec![
-        Parallel(vec![
-            Sequence(vec![
-                run(jepsen::on_keys(workspace), LOG),
-                run(jepsen::on_services(workspace), &["node/core/src", "node/replica/src"]),
-            ]),
-            Sequence(vec![
-                run(jepsen::on_mesh(workspace), &["node/dialects/xds/src"]),
-                run(jepsen::on_hosts(workspace, 4), &["node/agent/src"]),
-            ]),
-        ]),
-        run(jepsen::on_holders(workspace), &["client/src", "client/python/src", "node/cli/src/lock"]),
-        run(jepsen::on_truth(workspace), &["node/core/src", "node/agent/src", "node/registry/src"]),
-        run(
-            jepsen::on_small_truth(workspace),
-            &["node/core/src", "node/agent/src", "node/replica/src/probe"],
-        ),
-        run(jepsen::on_tasks(workspace), &["node/server/src/identity", "node/server/src/setup"]),
-    ])
+    selection.short_runs().map(|run| (run.stage)(workspace)).collect::<Vec<_>>().into()
 }

@@ -4,12 +4,56 @@ use std::{fs, path::PathBuf, process::Command};
 
 use spine_x::cache;
 
-use crate::{install, run::Stage, stages, workspace::Workspace};
+use crate::{install, programs::LOG, run::Stage, stages, workspace::Workspace};
 
 /// The harness's workloads on keys.
 const KEYS: &str = "set,register,watch,append,lock,lease";
 /// The same on servers that ask for credentials, which are revoked while clients use them.
 const GOVERNED_KEYS: &str = "revocation,set,register,watch,append,lock,lease";
+
+/// Run of the harness that has a place in CI. The fields are those of a [test program](crate::programs::Program).
+pub(crate) struct ShortRun {
+    pub(crate) name: &'static str,
+    pub(crate) stage: fn(&Workspace) -> Stage,
+    pub(crate) share: Option<u32>,
+    pub(crate) subjects: &'static [&'static str],
+}
+
+pub(crate) const SHORT_RUNS: &[ShortRun] = &[
+    ShortRun { name: "keys", stage: on_keys, share: None, subjects: LOG },
+    ShortRun {
+        name: "operate",
+        stage: on_tasks,
+        share: Some(1),
+        subjects: &["node/server/src/identity", "node/server/src/setup"],
+    },
+    ShortRun { name: "mesh", stage: on_mesh, share: Some(2), subjects: &["node/dialects/xds/src"] },
+    ShortRun { name: "hosts", stage: |it| on_hosts(it, 4), share: Some(2), subjects: &["node/agent/src"] },
+    ShortRun {
+        name: "truth",
+        stage: on_truth,
+        share: Some(3),
+        subjects: &["node/core/src", "node/agent/src", "node/registry/src"],
+    },
+    ShortRun {
+        name: "services",
+        stage: on_services,
+        share: Some(4),
+        subjects: &["node/core/src", "node/replica/src"],
+    },
+    ShortRun {
+        name: "holders",
+        stage: on_holders,
+        share: Some(5),
+        subjects: &["client/src", "client/python/src", "node/cli/src/lock"],
+    },
+    ShortRun {
+        name: "truth of a small fleet",
+        stage: on_small_truth,
+        share: Some(5),
+        subjects: &["node/core/src", "node/agent/src", "node/replica/src/probe"],
+    },
+];
 
 /// `cargo x jepsen`: any command of the harness.
 pub(crate) fn any(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
@@ -53,24 +97,24 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
 }
 
 /// The workloads on keys. The time is enough for one fault of each kind, whatever the seed.
-pub(crate) fn on_keys(workspace: &Workspace) -> Stage {
+fn on_keys(workspace: &Workspace) -> Stage {
     run(workspace, "plain", "kill,pause,partition,power_cut", GOVERNED_KEYS, "40s")
 }
 
 /// The workloads on services, in the production shape. Whether dead instances are removed shows only after
 /// some time.
-pub(crate) fn on_services(workspace: &Workspace) -> Stage {
+fn on_services(workspace: &Workspace) -> Stage {
     run(workspace, "production", "route", "catalog,outage", "32s")
 }
 
 /// Services on ten hosts with agents, under the three faults of a seed. Five seeds have every kind.
-pub(crate) fn on_hosts(workspace: &Workspace, seed: u64) -> Stage {
+fn on_hosts(workspace: &Workspace, seed: u64) -> Stage {
     let hosts = command(workspace, &["hosts", "--seed", &seed.to_string()]);
     Stage::tool(format!("jepsen, hosts, seed {seed}"), hosts)
 }
 
 /// Spine's own locks, whose holder is cut off or loses its key. It needs neither Postgres nor a peer.
-pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
+fn on_holders(workspace: &Workspace) -> Stage {
     let arguments = [
         "holders",
         "--target=spine",
@@ -82,13 +126,13 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
 }
 
 /// Some events of an ordinary week, without a peer.
-pub(crate) fn on_truth(workspace: &Workspace) -> Stage {
+fn on_truth(workspace: &Workspace) -> Stage {
     let events = "--event=deployment_without_deregistration,hang,rollout,upgrade,power_loss";
     with_envoy(workspace, "jepsen, truth", &["truth", "--target=spine", "--shape=large", "--seed=1", events])
 }
 
 /// Two outages of 12 s in a fleet that is too small for a hold, and a crash on a server's machine.
-pub(crate) fn on_small_truth(workspace: &Workspace) -> Stage {
+fn on_small_truth(workspace: &Workspace) -> Stage {
     let events = "--event=outage,repeated_outage,crash_beside_server";
     with_envoy(
         workspace,
@@ -98,12 +142,12 @@ pub(crate) fn on_small_truth(workspace: &Workspace) -> Stage {
 }
 
 /// Two of the manual's tasks on a secure cluster, as an operator types them.
-pub(crate) fn on_tasks(workspace: &Workspace) -> Stage {
+fn on_tasks(workspace: &Workspace) -> Stage {
     Stage::tool("jepsen, operate", command(workspace, &["operate", "--task=rotate,restore"]))
 }
 
 /// Traffic through real sidecars, while servers are killed, paused and cut off.
-pub(crate) fn on_mesh(workspace: &Workspace) -> Stage {
+fn on_mesh(workspace: &Workspace) -> Stage {
     let arguments = ["run", "--workload", "mesh", "--time", "45s", "--fault", "kill,pause,partition,route"];
     with_envoy(workspace, "jepsen, mesh", &arguments)
 }

@@ -1,6 +1,9 @@
 //! Choice of the test programs for one run: by the commit for CI, and by the changed files while working.
 
-use crate::programs::{PROGRAMS, Program, SHARES, Suite};
+use crate::{
+    jepsen::{SHORT_RUNS, ShortRun},
+    programs::{PROGRAMS, Program, SHARES, Suite},
+};
 
 /// Beginnings of the paths on which every crate depends.
 pub(crate) const BUILD_SETTINGS: &[&str] = &["Cargo.", ".cargo/", "rust-toolchain"];
@@ -23,6 +26,18 @@ impl Selection {
     /// Selected programs, in the order in which they run.
     pub(crate) fn programs(&self) -> impl Iterator<Item = &'static Program> {
         PROGRAMS.iter().filter(|program| self.runs(program))
+    }
+
+    /// Selected runs of the fault harness.
+    pub(crate) fn short_runs(&self) -> impl Iterator<Item = &'static ShortRun> {
+        SHORT_RUNS.iter().filter(|run| self.has(run))
+    }
+
+    fn has(&self, run: &ShortRun) -> bool {
+        match self {
+            Self::Share(share) => run.share.is_none_or(|own| own == *share),
+            Self::Changed(_) => self.covers(run.subjects) || self.covers(&["jepsen/src"]),
+        }
     }
 
     /// True if this run checks a path that begins with one of these.
@@ -61,6 +76,10 @@ impl Selection {
             lines.push("These also test the changed files, and run only by hand:".to_owned());
         }
         lines.extend(left_out);
+        if let Self::Share(_) = self {
+            let others: Vec<_> = SHORT_RUNS.iter().filter(|run| !self.has(run)).map(|run| run.name).collect();
+            lines.push(format!("  cargo x faults   these runs of jepsen: {}", others.join(", ")));
+        }
         lines.join("\n")
     }
 
@@ -120,6 +139,18 @@ mod tests {
                 let is_named =
                     left_out.split_whitespace().skip(3).any(|word| word.trim_matches(',') == program.name);
                 assert_eq!(is_named, !runs(commit) || !program.part_in_ci.is_empty(), "{}", program.name);
+            }
+        }
+    }
+
+    #[test]
+    fn each_run_of_the_harness_has_a_share_and_is_named_in_the_others() {
+        for run in SHORT_RUNS {
+            assert!((1..=SHARES).any(|share| Selection::Share(share).has(run)), "{}", run.name);
+            for selection in (1..=SHARES).map(Selection::Share) {
+                let report = selection.report();
+                let (_, others) = report.split_once("runs of jepsen: ").unwrap();
+                assert_eq!(others.split(", ").any(|name| name == run.name), !selection.has(run), "{report}");
             }
         }
     }
