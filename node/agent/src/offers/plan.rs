@@ -214,9 +214,11 @@ impl Offers {
     fn service_step(&self, offer: &Offer<ServiceOffer>, catalog: &Catalog) -> Option<Step> {
         let service = &offer.content.service;
         let port = self.kept_port(&offer.content);
-        let sidecar = offer.content.sidecar.as_ref().and_then(|sidecar| catalog.instances.get(&sidecar.id));
-        let has_port = port.zip(sidecar).is_none_or(|(port, row)| row.service.port == port);
-        let is_intact = has_port && !sidecar.is_some_and(|row| self.is_overwritten(row));
+        let sidecar =
+            offer.content.sidecar.as_ref().and_then(|it| Some((it, catalog.instances.get(&it.id)?)));
+        let is_intact = sidecar.is_none_or(|(defined, row)| {
+            port.is_none_or(|port| row.service.port == port) && !self.is_overwritten(defined, row)
+        });
         let is_listed = service_is_listed(&offer.content, catalog).map(|is_listed| is_listed && is_intact);
         let reason = reason(&offer.source, catalog, is_listed)?;
         let content =

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use spine_consul::offer::ServiceOffer;
-use spine_core::{Instance, InstanceId, mesh::Upstream};
+use spine_core::{Instance, InstanceId, Service, mesh::Upstream};
 
 use super::{
     Offer, Offers, Origin, Row, Source,
@@ -91,10 +91,10 @@ impl Offers {
     pub(super) fn learn_sidecars(&mut self, catalog: &Catalog) {
         let mut ports = BTreeMap::new();
         for sidecar in self.services.values().filter_map(|offer| offer.content.sidecar.as_ref()) {
-            let row = catalog.instances.get(&sidecar.id);
+            let row = catalog.instances.get(&sidecar.id).filter(|row| row.service.port != 0);
             // Neither a server's new choice nor a foreign write counts against the port that an Envoy may hold.
             let given = row.filter(|row| {
-                !self.is_overwritten(row)
+                !self.is_overwritten(sidecar, row)
                     && row.details.proxy.as_ref().is_some_and(|proxy| !proxy.has_assigned_port)
             });
             let port = given.map(|row| row.service.port).or(self.sidecar_ports.get(&sidecar.id).copied());
@@ -119,10 +119,12 @@ impl Offers {
 
     /// True if somebody else has replaced the row of a defined sidecar. Only a row that a server has made from the
     /// definition ends with its instance, and the sidecar's own changes keep that mark.
-    pub(super) fn is_overwritten(&self, sidecar: &Instance) -> bool {
-        let own_offer = self.services.get(&sidecar.service.id);
-        own_offer.is_none_or(|offer| offer.source.origin == Origin::Adopted)
-            && !sidecar.details.proxy.as_ref().is_some_and(|proxy| proxy.ends_with_instance)
+    pub(super) fn is_overwritten(&self, defined: &Service, row: &Instance) -> bool {
+        // A repair would undo such a row, whose own repair would then undo the definition.
+        let is_offered = self.services.get(&defined.id).is_some_and(|it| it.source.origin != Origin::Adopted)
+            || self.sidecars.get(&defined.id).is_some_and(|offer| offer.content.is_row(row));
+        let is_from_definition = row.details.proxy.as_ref().is_some_and(|proxy| proxy.ends_with_instance);
+        !(is_from_definition || is_offered || defined.enable_tag_override)
     }
 
     /// Port that the sidecar of a service has had, if its definition names none.

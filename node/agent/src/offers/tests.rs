@@ -258,6 +258,21 @@ async fn a_change_of_any_row_is_found_beside_unchanged_ones() {
     }
 }
 
+#[tokio::test]
+async fn a_foreign_row_without_a_port_gives_way_to_a_defined_sidecar() {
+    let (cluster, mut offers) = (Cluster::new().await, Offers::default());
+    cluster.round(&mut offers).await;
+    let foreign = json!({"Name": "web-sidecar-proxy"}).to_string();
+    assert_eq!(cluster.send("PUT", "/v1/agent/service/register", &foreign).await.0, 200);
+    offers
+        .apply_files(&files(&[json!({"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}})], true));
+    for _ in 0..3 {
+        cluster.round(&mut offers).await;
+    }
+    assert!(Difference::of(Sides { offers: &offers, catalog: &cluster.catalog().await }).is_empty());
+    assert_eq!(offers.sidecar_ports.into_values().collect::<Vec<_>>(), [21_000]);
+}
+
 fn decode(target: &str, body: &str) -> HostWrite {
     HostWrite::decode(&http::Method::PUT, &target.parse().unwrap(), body.as_bytes(), None).unwrap().unwrap()
 }
