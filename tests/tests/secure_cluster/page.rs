@@ -1,4 +1,4 @@
-//! The commands of `docs/secure-cluster.md`, on the machines of their prompts.
+//! The commands of `docs/cluster.md`, on the machines of their prompts.
 //!
 //! The test copies invitations and the token from one output into the next command, as a reader does.
 
@@ -30,7 +30,7 @@ fn the_page_takes_under_a_minute_and_no_plain_text_passes() {
         let mut site = Site::new();
         let began = Instant::now();
         let mut copied = BTreeMap::<String, String>::new();
-        for step in steps(&fs::read_to_string("../docs/secure-cluster.md").unwrap()) {
+        for step in steps(&fs::read_to_string("../docs/cluster.md").unwrap()) {
             let paste = |command: String, (word, text): (&String, &String)| command.replace(word, text);
             let step = Step { command: copied.iter().fold(step.command, paste), ..step };
             let printed = run(&mut site, &step);
