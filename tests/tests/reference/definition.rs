@@ -20,7 +20,6 @@ pub(crate) struct Command {
     pub(crate) name: String,
     pub(crate) description: String,
     pub(crate) usage: String,
-    pub(crate) examples: Vec<String>,
     pub(crate) arguments: Vec<Argument>,
     pub(crate) commands: Vec<Self>,
 }
@@ -34,7 +33,7 @@ pub(crate) struct Argument {
     pub(crate) heading: Option<String>,
     help: String,
     defaults: Vec<String>,
-    choices: Vec<String>,
+    pub(crate) choices: Vec<String>,
 }
 
 impl Program {
@@ -53,10 +52,20 @@ impl Command {
 }
 
 impl Argument {
-    /// Cell with the flag and its variable.
-    pub(crate) fn names(&self) -> String {
+    /// False for a positional argument.
+    pub(crate) fn is_option(&self) -> bool {
+        self.syntax.starts_with("--")
+    }
+
+    /// Flag without its placeholder. For a positional argument, the placeholder.
+    pub(crate) fn flag(&self) -> &str {
+        self.syntax.split_once(' ').map_or(self.syntax.as_str(), |(flag, _)| flag)
+    }
+
+    /// Flag and variable, with the separator between them.
+    pub(crate) fn names(&self, separator: &str) -> String {
         let short = self.short.map_or_default(|short| format!("`-{short}`, "));
-        let variable = self.variable.as_ref().map_or_default(|name| format!("<br>`{name}`"));
+        let variable = self.variable.as_ref().map_or_default(|name| format!("{separator}`{name}`"));
         format!("{short}`{}`{variable}", self.syntax)
     }
 

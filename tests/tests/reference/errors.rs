@@ -24,7 +24,7 @@ const OF_SERVER: [&str; 2] = ["node/registry/src/grpc_status.rs", "node/dialects
 pub(crate) fn page() -> Page {
     let mut page = Page::new("Error reference");
     page.heading(2, "Exit codes");
-    page.paragraph("Exit codes of `spine`. `spine lock` otherwise ends with the exit code of its command.");
+    page.paragraph("Exit codes of `spine`. `spine lock` otherwise exits with the code of its command.");
     page.table(["code", "meaning"], exit_codes());
 
     page.heading(2, "Error codes");
@@ -32,8 +32,8 @@ pub(crate) fn page() -> Page {
         "Each error of the [gRPC API](grpc.md#conventions) has one of these codes in the metadata `spine-code`.
         Codes never change. *Retry* says whether the same request may succeed later. The APIs of
         [Consul](../consul.md) and [etcd](../etcd.md) answer with the errors that their clients expect. Codes
-        that begin with `rules_` are about the set of features that is in force during an
-        [upgrade](../upgrading.md#rollback), and not about access rules.",
+        that begin with `rules_` are about the [feature level](../upgrading.md#rollback), and not about
+        access rules.",
     );
     page.heading(3, "Server and transport");
     page.table(["code", "meaning", "what to do", "retry"], of_server());
@@ -56,7 +56,9 @@ fn exit_codes() -> [[String; 2]; 9] {
         Exit::Error => "any other error, such as a server that can't be reached",
         Exit::Usage => "the command line is invalid",
         Exit::NotFound => "the requested object doesn't exist",
-        Exit::Refused => "refused: a right is missing, a condition doesn't hold, or the step would be unsafe",
+        Exit::Refused => {
+            "refused: a permission is missing, a condition doesn't hold, or the step would be unsafe"
+        }
         Exit::NoQuorum => "there is no leader, or a read timed out",
         Exit::Unknown => "the outcome is unknown: the write may have taken effect",
         Exit::LockLost => "the lock was lost while the command ran",

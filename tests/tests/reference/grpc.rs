@@ -1,15 +1,14 @@
-//! Page of the native API, from the comments of `proto/spine/v1`.
+//! Page of the native API: its conventions, and an index of the services and calls in `proto/spine/v1`.
 
 use prost::Message;
 use prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet, ServiceDescriptorProto};
 use spine_proto::v1::FILE_DESCRIPTOR_SET;
 
-use crate::markdown::{Page, from_plain, link};
+use crate::markdown::{Page, from_plain};
 
 /// Numbers of fields in `descriptor.proto`. A path of them says to what a comment belongs.
 const SYNTAX: i32 = 12;
 const SERVICE: i32 = 6;
-const METHOD: i32 = 2;
 
 struct Service<'a> {
     file: &'a FileDescriptorProto,
@@ -34,12 +33,9 @@ pub(crate) fn page() -> Page {
     page.paragraph(
         "The gRPC API is the package `spine.v1`, on port 8502 by default. The command line and the
         [Rust client](../../client/README.md) use it. For another language, generate a client from
-        [proto/spine/v1](../../proto/spine/v1), whose comments explain each field and the errors of each call.
+        [proto/spine/v1](../../proto/spine/v1), whose comments explain each call, its fields and its errors.
         Servers also offer gRPC reflection and `grpc.health.v1.Health`.",
     );
-    let links: Vec<_> =
-        services.iter().map(|service| service.definition.name()).map(|name| link(name, name)).collect();
-    page.paragraph(&format!("Services: {}.", links.join(", ")));
 
     page.heading(2, "Conventions");
     page.paragraph("[Errors](errors.md#error-codes) lists all error codes.");
@@ -48,27 +44,29 @@ pub(crate) fn page() -> Page {
     for paragraph in comment(common, &[SYNTAX]).split("\n\n").skip(1) {
         add_comment(&mut page, paragraph);
     }
+
+    page.heading(2, "Services");
     for service in &services {
         add_service(&mut page, service);
     }
     page
 }
 
+/// Adds the first sentence of a service's comment, a link to its file, and the names of its calls.
 fn add_service(page: &mut Page, Service { file, number, definition }: &Service<'_>) {
-    page.heading(2, definition.name());
-    for paragraph in comment(file, &[SERVICE, *number]).split("\n\n") {
-        add_comment(page, paragraph);
-    }
-    page.paragraph(&format!("Messages: [{0}](../../proto/{0}).", file.name()));
-    let rows = (0..).zip(&definition.method).map(|(at, method)| {
+    let text = comment(file, &[SERVICE, *number]).replace('\n', " ");
+    let purpose = text.split_once(". ").map_or(text.as_str(), |(first, _)| first);
+    let calls = definition.method.iter().map(|method| {
         let is_stream = method.client_streaming() || method.server_streaming();
-        let comment = comment(file, &[SERVICE, *number, METHOD, at]);
-        [
-            format!("`{}`{}", method.name(), if is_stream { " (stream)" } else { "" }),
-            from_plain(comment.split("\n\n").next().unwrap()),
-        ]
+        format!("`{}`{}", method.name(), if is_stream { " (stream)" } else { "" })
     });
-    page.table(["call", "purpose"], rows);
+    page.heading(3, definition.name());
+    page.paragraph(&format!(
+        "{}. [Calls](../../proto/{}): {}.",
+        from_plain(purpose.trim_end_matches('.')),
+        file.name(),
+        calls.collect::<Vec<_>>().join(", ")
+    ));
 }
 
 /// Adds a paragraph of a comment. Its indented lines are a table, and keep their form.

@@ -23,22 +23,22 @@ impl Page {
 
     /// Adds a paragraph of Markdown, wrapped anew.
     pub(crate) fn paragraph(&mut self, text: &str) {
-        let mut lines: Vec<String> = Vec::new();
-        let mut is_code = false;
-        // Code in backticks stays on one line, where it can be searched for.
-        let words = text.split(|letter: char| {
-            is_code ^= letter == '`';
-            letter.is_whitespace() && !is_code
-        });
-        for word in words.filter(|word| !word.is_empty()) {
-            match lines.last_mut() {
-                Some(line) if line.chars().count() + word.chars().count() < COLUMNS => {
-                    line.extend([" ", word]);
-                }
-                _ => lines.push(word.to_owned()),
+        self.block(wrap(text, COLUMNS));
+    }
+
+    /// Adds a list, unless it is empty. Each item begins with its indentation and `- `.
+    pub(crate) fn list(&mut self, items: impl IntoIterator<Item = String>) {
+        let mut lines = Vec::new();
+        for item in items {
+            let (indent, text) = item.split_once("- ").unwrap();
+            for (at, line) in wrap(text, COLUMNS - indent.len() - 2).iter().enumerate() {
+                let marker = if at == 0 { '-' } else { ' ' };
+                lines.push(format!("{indent}{marker} {line}"));
             }
         }
-        self.block(lines);
+        if !lines.is_empty() {
+            self.block(lines);
+        }
     }
 
     pub(crate) fn code(&mut self, language: &str, text: &str) {
@@ -70,6 +70,27 @@ impl Page {
         self.lines.push(String::new());
         self.lines.extend(lines);
     }
+}
+
+fn wrap(text: &str, columns: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    let mut is_code = false;
+    // Code in backticks stays on one line, where it can be searched for.
+    let words = text.split(|letter: char| {
+        is_code ^= letter == '`';
+        letter.is_whitespace() && !is_code
+    });
+    for word in words.filter(|word| !word.is_empty()) {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < columns => {
+                line.extend([" ", word]);
+            }
+            // At the start of a line, a dash would begin a list.
+            _ if word == "-" => lines.push("\\-".to_owned()),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 /// Converts a text for a terminal: flags become code, and signs outside of backticks lose their meaning.

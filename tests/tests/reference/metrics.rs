@@ -24,8 +24,7 @@ pub(crate) fn page() -> Page {
     page.paragraph(
         "Each server shows these metrics at `/metrics`, for Prometheus. A metric with labels appears once it has
         a value. [Monitoring](../monitoring.md) has alerts and a dashboard, and says where the metrics under
-        etcd's names are. *Rules* are the number of the set of features that an
-        [upgrade](../upgrading.md#rollback) raises.",
+        etcd's names are. *Rules* means the [feature level](../upgrading.md#rollback).",
     );
     for (title, _) in SECTIONS {
         page.heading(2, title);

@@ -24,7 +24,7 @@ pub(crate) fn page() -> Page {
     page.paragraph(
         "Each route of [Consul's API](../consul.md) with its calls in the [gRPC API](grpc.md), or the reason for
         none. The [Rust client](../../client/README.md) makes all of these calls. A path that ends with a slash
-        also stands for those below it.",
+        also stands for those below it. The routes at `/v1/spine/host` are only for `spine agent`.",
     );
     let parameters = [
         ["`?filter`", "`filter`, with the same selectors"],
@@ -41,14 +41,17 @@ pub(crate) fn page() -> Page {
         ],
     ];
     page.table(["parameter", "in the gRPC API"], parameters.map(|row| row.map(str::to_owned)));
-    for group in rows().chunk_by(|one, next| one.heading == next.heading) {
+    let mut shown = rows();
+    shown.retain(|row| !row.path.starts_with("/v1/spine/host"));
+    for group in shown.chunk_by(|one, next| one.heading == next.heading) {
         page.heading(2, group[0].heading);
         let cells = group.iter().map(|row| {
             let calls =
                 if row.calls.is_empty() { "none".into() } else { format!("`{}`", row.calls.join("`, `")) };
-            [format!("`{} {}`", row.methods.join(", "), row.path), calls, row.note.to_owned()]
+            let calls = if row.note.is_empty() { calls } else { format!("{calls}: {}", row.note) };
+            [format!("`{} {}`", row.methods.join(", "), row.path), calls]
         });
-        page.table(["route", "call", "note"], cells);
+        page.table(["route", "call"], cells);
     }
     page
 }

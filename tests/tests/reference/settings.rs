@@ -18,8 +18,9 @@ pub(crate) const COMMANDS: [(&str, &str); 6] = [
 pub(crate) fn page(program: &Command) -> Page {
     let mut page = Page::new("Configuration reference");
     page.paragraph(
-        "All settings of a [server](#server), of the commands that start one, and of a [host agent](#host-agent). The environment variable of a
-        setting stands below its flag. An empty variable counts as not set.",
+        "All settings of a [server](#server), of the commands that start one, and of a
+        [host agent](#host-agent). The environment variable of a setting stands below its flag. An empty
+        variable counts as not set.",
     );
 
     let server = &program.get("serve").arguments;
@@ -29,10 +30,11 @@ pub(crate) fn page(program: &Command) -> Page {
         `--data-dir` is `data-dir` there. A flag takes precedence over the variable, and the variable over the
         file. [deploy/spine.toml](../../deploy/spine.toml) is a file to start from. A server that `spine init`
         or `spine join` has set up takes its addresses, TLS and access control from its
-        [identity](../identities.md) instead of these defaults.",
+        [identity](../cluster.md#identities) instead of these defaults.",
     );
     tables(&mut page, &server.iter().collect::<Vec<_>>());
 
+    let mut earlier: Vec<&Argument> = Vec::new();
     for (word, title) in [
         ("dev", "Development server"),
         ("init", "First server"),
@@ -48,11 +50,18 @@ pub(crate) fn page(program: &Command) -> Page {
             .arguments
             .iter()
             .filter(|argument| server.iter().all(|known| known.syntax != argument.syntax));
-        table(&mut page, own);
+        let (repeated, new): (Vec<&Argument>, Vec<&Argument>) =
+            own.partition(|argument| earlier.contains(argument));
+        table(&mut page, new.iter().copied());
+        if !repeated.is_empty() {
+            let flags: Vec<_> = repeated.into_iter().map(Argument::flag).collect();
+            page.paragraph(&format!("It also takes `{}`, which are explained above.", flags.join("`, `")));
+        }
+        earlier.extend(new);
     }
 
     page.heading(2, "Host agent");
-    page.paragraph("Settings of [`spine agent`](../agent.md).");
+    page.paragraph("Settings of [`spine agent`](../services.md#host-agent).");
     tables(&mut page, &program.get("agent").arguments.iter().collect::<Vec<_>>());
     page
 }
@@ -74,6 +83,6 @@ fn tables(page: &mut Page, arguments: &[&Argument]) {
 }
 
 fn table<'a>(page: &mut Page, arguments: impl Iterator<Item = &'a Argument>) {
-    let rows = arguments.map(|argument| [argument.names(), argument.default_value(), argument.meaning()]);
-    page.table(["setting", "default", "meaning"], rows);
+    let row = |argument: &Argument| [argument.names("<br>"), argument.default_value(), argument.meaning()];
+    page.table(["setting", "default", "meaning"], arguments.map(row));
 }
