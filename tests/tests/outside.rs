@@ -25,7 +25,7 @@ const WITHIN: Duration = Duration::from_mins(1);
 
 #[test]
 fn the_server_of_the_manual_registers_a_service() {
-    let section = Section::read("docs/embedding.md", "A server");
+    let section = Section::read("docs/programming.md", "Embedding");
     let shop = NewCrate::new("shop", section.block("toml", 0));
     let data = shop.path("data");
     let snippet = replaced(section.block("rust", 0), "/var/lib/shop/spine", data.to_str().unwrap());
@@ -44,7 +44,7 @@ fn the_server_of_the_manual_registers_a_service() {
 
 #[tokio::test]
 async fn three_embedded_servers_take_a_write() {
-    let section = Section::read("docs/embedding.md", "A server");
+    let section = Section::read("docs/programming.md", "Embedding");
     let shops = NewCrate::new("shops", section.block("toml", 0));
     let program = shops.build(&read("examples/secure_node.rs"));
     let await_line = |server: &Process, line: &str| {
@@ -71,8 +71,8 @@ async fn three_embedded_servers_take_a_write() {
 
 #[test]
 fn nodes_alone_found_a_cluster_and_lose_their_leader() {
-    let section = Section::read("docs/embedding.md", "A node alone");
-    let nodes = NewCrate::new("nodes", section.block("toml", 0));
+    let section = Section::read("docs/programming.md", "Embedding");
+    let nodes = NewCrate::new("nodes", section.block("toml", 1));
     let program = nodes.build(&read("examples/embedded/src/main.rs"));
     let printed = nodes.run(Command::new(program).arg("data"));
     assert!(
@@ -126,7 +126,7 @@ async fn the_five_lines_of_the_readme_run_a_service() {
 /// With two providers, rustls has no default one, and code that relies on a default panics.
 #[test]
 fn a_server_and_a_client_speak_tls_beside_another_crypto_provider() {
-    let section = Section::read("docs/embedding.md", "A server");
+    let section = Section::read("docs/programming.md", "Embedding");
     let rustls = r#"rustls = { version = "0.23", features = ["aws-lc-rs"] }"#;
     let both = NewCrate::new("both", &format!("{}{rustls}\n", section.block("toml", 0)));
     let program = both.build(

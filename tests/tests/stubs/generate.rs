@@ -43,7 +43,6 @@ static PYTHON_SCRIPT: LazyLock<PathBuf> = LazyLock::new(|| {
     let modules = modules.iter().map(|path| path.file_stem().unwrap().to_str().unwrap());
     let import = format!("from spine.v1 import {}", modules.collect::<Vec<_>>().join(", "));
     assert_eq!(project.run(Command::new(python_tools().join("python")).args(["-Werror", "-c", &import])), "");
-    fs::write(project.0.join("recipes.py"), blocks_of_page("python").join("\n\n")).unwrap();
     project.0.join("main.py")
 });
 

@@ -1,4 +1,4 @@
-// The recipes of docs/grpc.md in Go. That page explains them.
+// The recipes of ../python/recipes.py in Go. That file explains them.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/grpc.md, which the test saves as recipes.py. ../go/main.go does the same.
+"""Runs the functions of recipes.py. ../go/main.go does the same.
 
 Arguments: SCENARIO SERVERS JOURNAL [CA_FILE TOKEN]. tests/tests/stubs/recipes.rs describes the scenarios.
 """

@@ -1,22 +1,8 @@
-# gRPC from Go, Java and Python
+"""Recipes for Spine's gRPC API that survive the failure of a server.
 
-These recipes for the [gRPC API](reference/grpc.md) survive the failure of a server. The Python blocks form one
-module, and [recipes.go](../tests/compat/stubs/go/recipes.go) has the same in Go. For Rust, use
-[`spine-client`](../client/README.md).
+docs/programming.md says how to generate the stubs. ../go/recipes.go has the same recipes in Go.
+"""
 
-## Generate stubs
-Copy [proto](../proto) into your project. Go needs `protoc-gen-go` and `protoc-gen-go-grpc`, Java
-`protoc-gen-grpc-java`, and Python `grpcio-tools`.
-```sh
-protoc -I proto --go_out=. --go-grpc_out=. proto/spine/v1/*.proto
-protoc -I proto --java_out=. --grpc-java_out=. proto/spine/v1/*.proto
-python -m grpc_tools.protoc -I proto --python_out=. --pyi_out=. --grpc_python_out=. proto/spine/v1/*.proto
-```
-Go imports the package `spinev1` as `YOUR_MODULE/spine/v1`. In Java, clashing getters include the field's number, as in
-`getKeys4List()`. Warnings about that, and about `Kv` and `KV`, are harmless.
-
-## Connect
-```python
 import ipaddress
 import json
 import logging
@@ -34,9 +20,17 @@ from spine.v1.lock_pb2_grpc import LockStub
 from spine.v1.session_pb2_grpc import SessionsStub
 from spine.v1.watch_pb2_grpc import WatchStub
 
+log = logging.getLogger(__name__)
+
 
 def connect(target, ca_pem=None, token=None):
-    """The target is "ipv4:10.0.0.1:8502,10.0.0.2:8502,10.0.0.3:8502", or "dns:///NAME:8502" for all addresses of a name."""
+    """Opens a channel to the servers.
+
+    The target is "ipv4:10.0.0.1:8502,10.0.0.2:8502,10.0.0.3:8502", or "dns:///NAME:8502" for all addresses of a name.
+
+    Without a ready server, this channel fails each call itself, even a stale read. That hides errors such as
+    tls_required. Turn health checking off to see them.
+    """
     # Calls go in turn to the servers that are ready. One that is cut off from its cluster gets none.
     config = {"loadBalancingConfig": [{"round_robin": {}}], "healthCheckConfig": {"serviceName": ""}}
     options = [
@@ -56,15 +50,14 @@ def connect(target, ca_pem=None, token=None):
     if token:  # Sent as "authorization: Bearer TOKEN".
         credentials = grpc.composite_channel_credentials(credentials, grpc.access_token_call_credentials(token))
     return grpc.secure_channel(target, credentials, options)
-```
-Without a ready server, this channel fails each call itself, even a stale read. That hides errors such as
-`tls_required`. Turn health checking off to see them.
 
-On a host with an [agent](agent.md#grpc-api), connect to it alone. It also works without a server, so this channel has
-no health checking.
-```python
+
 def connect_agent(address="127.0.0.1:8502", token=None):
-    """The address is a loopback IP address with a port, because the token isn't encrypted."""
+    """Opens a channel to the host's agent. Where there is an agent, connect to it alone.
+
+    The address is a loopback IP address with a port, because the token isn't encrypted. The agent also works without
+    a server, so this channel has no health checking.
+    """
     if not ipaddress.ip_address(address.rpartition(":")[0].strip("[]")).is_loopback:
         raise ValueError(f"{address} is no loopback address")
     channel = grpc.insecure_channel(address, [("grpc.max_reconnect_backoff_ms", 2000), ("grpc.enable_http_proxy", 0)])
@@ -82,23 +75,8 @@ class Bearer(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor
         return proceed(details._replace(metadata=[*(details.metadata or ()), self.entry]), request)
 
     intercept_unary_unary = intercept_unary_stream = intercept_stream_unary = intercept_stream_stream = add
-```
 
-## Retry safely
-A failed write may have taken effect, unless the [error's](reference/errors.md#error-codes) `spine-outcome` is
-`not-applied`. gRPC's `retryPolicy` ignores that, so set it only for calls that may always be repeated.
 
-| call | may be repeated |
-|---|---|
-| reads, `Renew`, `Acquire`, `Release`, `OpenSession` | always |
-| `Register`, `UpdateCheck`, `Deregister` | always, for your own instance on a named node or at an agent |
-| `Revoke` | always; a repeat may get `unknown_lease` |
-| `Grant` | always; without an `id`, a spare lease may remain until it expires |
-| `Put`, `Delete`, `Txn` | with a number in a [request session](../proto/spine/v1/session.proto) |
-| any write | after `not-applied` |
-
-Keep large reads out of a numbered `Txn`. If its results exceed 1 KiB, repeats fail with `outcome_unknown`.
-```python
 class Failed(Exception):
     """A failed call. If may_be_applied is set, the outcome of a write is unknown."""
 
@@ -111,7 +89,15 @@ class Failed(Exception):
 
 
 def repeat(method, request, metadata=(), seconds=30):
-    """Sends a call that may be repeated, until it is answered or the time is over."""
+    """Sends a call that may be repeated, until it is answered or the time is over. These may be:
+
+    - reads, Renew, Acquire, Release and OpenSession;
+    - Register, UpdateCheck and Deregister, for your own instance on a named node or at an agent;
+    - Revoke, whose repeat may get unknown_lease;
+    - Grant: without an id, a spare lease may remain until it expires;
+    - Put, Delete and Txn, with a number from a Session;
+    - any write, after the outcome not-applied.
+    """
     end, may_be_applied = time.monotonic() + seconds, False
     while True:
         try:
@@ -126,7 +112,10 @@ def repeat(method, request, metadata=(), seconds=30):
 
 
 class Session:
-    """Numbers the writes of one thread, so that each takes effect once. Open a new one after unknown_session."""
+    """Numbers the writes of one thread, so that each takes effect once. Open a new one after unknown_session.
+
+    Keep large reads out of a numbered Txn. If its results exceed 1 KiB, repeats fail with outcome_unknown.
+    """
 
     def __init__(self, channel):
         self.id = repeat(SessionsStub(channel).OpenSession, session_pb2.OpenSessionRequest()).session
@@ -147,16 +136,16 @@ def increment(channel, session, key):
         put = session.write(kv.Put, kv_pb2.PutRequest(key=key, value=b"%d" % value, guard=guard))
         if put.outcome != kv_pb2.PUT_OUTCOME_GUARD_FAILED:
             return value
-```
 
-## Register and report
-With `connect`, name the node, for example after the host. Otherwise a failover moves the instance to another server's
-node, or lists it twice.
 
-With `connect_agent`, leave the node empty, and give no address or the host's. Then the agent owns the instance.
-```python
 def serve(channel, node, service, status, stop):
-    """Keeps a catalog_pb2.Service registered and reports status(), until the threading.Event stop is set."""
+    """Keeps a catalog_pb2.Service registered and reports status(), until the threading.Event stop is set.
+
+    With connect, name the node, for example after the host. Otherwise a failover moves the instance to another
+    server's node, or lists it twice.
+
+    With connect_agent, leave the node empty, and give no address or the host's. Then the agent owns the instance.
+    """
     catalog, health = CatalogStub(channel), HealthStub(channel)
     instance = service.id or service.name
     # If the program dies, the instance is critical after 10 s, and removed a minute later.
@@ -176,17 +165,17 @@ def serve(channel, node, service, status, stop):
             elif failure.code == "unknown_check":  # Removed during an outage, or by a restore.
                 is_registered = False
             elif failure.is_transient:  # A wrong address or CA looks like an outage.
-                logging.warning("can't report %s: %s", instance, failure)
+                log.warning("can't report %s: %s", instance, failure)
             else:
                 raise
     repeat(catalog.Deregister, catalog_pb2.DeregisterRequest(node=node, instance=instance))
-```
 
-## List, then watch
-A watch from a read's `applied_index` misses nothing. It continues at any server from its last `index`.
-```python
+
 def follow(channel, prefix):
-    """Yields a dict of the keys with a prefix, and yields it again after changes, never within a transaction."""
+    """Yields a dict of the keys with a prefix, and yields it again after changes, never within a transaction.
+
+    A watch from a read's applied_index misses nothing. It continues at any server from its last index.
+    """
     kv, watch, keys = KVStub(channel), WatchStub(channel), kv_pb2.KeyRange(prefix=prefix)
     copy = None
     while True:
@@ -216,33 +205,22 @@ def follow(channel, prefix):
             if failure.code == "compacted":  # The changes since the index are gone: list again.
                 copy = None
             elif failure.is_transient:
-                logging.warning("can't follow %s: %s", prefix, failure)
+                log.warning("can't follow %s: %s", prefix, failure)
             else:
                 raise failure from error
         time.sleep(1)
-```
 
-## Follow the instances of services
-`Feed.Follow` sends the lists of many services once, and then only their changes.
-[feed.proto](../proto/spine/v1/feed.proto) describes each field.
 
-| message | meaning |
-|---|---|
-| `update` | Apply `reset`, `removed` and `endpoints` to a draft. Use it when `complete` is set, and keep its `digest` |
-| `synced` | All lists of the subscription have arrived |
-| `beat` | With `has_leader`, the lists lag by `lag_ms`, at most 3 s. Otherwise, or after `interval_ms` of silence, they may be old |
-| `ended` | This subscription was refused, or its credential is no longer valid |
-
-After an interruption, subscribe at any server with `resume`: the last beat's `cluster_id`, the greatest index, and the
-digests. To read your own write, send `sync` and wait for the beat with its number.
-
-## Lock with a fence
-A holder can lose its lock unawares, for example while it is paused. So the protected resource must refuse a fence below
-the highest that it has seen. For writes to Spine itself, `Transactions.Transact` checks the lock.
-```python
 @contextmanager
 def lock(channel, name):
-    """Waits for a lock. Gives its fence and a function is_held: call it before each step, and stop if it is false."""
+    """Waits for a lock. Gives its fence and a function is_held: call it before each step, and stop if it is false.
+
+    A holder can lose its lock unawares, for example while it is paused. So the protected resource must refuse a fence
+    below the highest that it has seen. For writes to Spine itself, Transactions.Transact checks the lock.
+
+    Each holder needs its own lease: callers that share one hold the lock together. The token needs write permission
+    on the keys below NAME/.
+    """
     leases, kv, done, place = LeaseStub(channel), KVStub(channel), threading.Event(), None
     # Counted from before the request, and 2 s shorter than the lease: a step has that time to finish.
     safe_until = time.monotonic() + 8
@@ -277,6 +255,3 @@ def lock(channel, name):
         done.set()
         with suppress(Failed):  # Releases the lock. If this fails, the lease expires.
             repeat(leases.Revoke, lease_pb2.LeaseRevokeRequest(id=lease), seconds=10)
-```
-Each holder needs its own lease: callers that share one hold the lock together. The token needs write on the keys below
-`NAME/`.
