@@ -1,4 +1,4 @@
-//! Nodes as kubeadm sets them up, and the commands of `docs/kubernetes.md` on them.
+//! Nodes as kubeadm sets them up, and the commands of `docs/etcd.md` on them.
 
 use std::{
     fs,
@@ -80,7 +80,7 @@ impl Cluster {
 
     /// Runs the commands of one step of the move.
     pub(crate) fn follow(&mut self, heading: &str) {
-        let page = fs::read_to_string(repository().join("docs/kubernetes.md")).unwrap();
+        let page = fs::read_to_string(repository().join("docs/etcd.md")).unwrap();
         let page = page.replace(
             "10.0.0.1:2380,10.0.0.2:2380,10.0.0.3:2380",
             &self.list(|node| format!("{}:2380", node.address)),

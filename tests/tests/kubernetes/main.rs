@@ -1,4 +1,4 @@
-//! Kubernetes' own programs with Spine: the move of `docs/kubernetes.md`, the sync, and the Helm chart. The tests need
+//! Kubernetes' own programs with Spine: the move of `docs/etcd.md`, the sync, and the Helm chart. The tests need
 //! root, and install the programs from conda-forge.
 
 mod api;
