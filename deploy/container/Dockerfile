@@ -1,12 +1,15 @@
 # From the root of the repository: docker build --file deploy/container/Dockerfile --tag spine .
 FROM docker.io/library/rust:1.100-slim AS build
-# The build runs benchmarks to record a profile, and one of them needs `ss`.
-RUN apt-get update && apt-get install --yes --no-install-recommends iproute2
 WORKDIR /src
 COPY . .
-RUN cargo x package image
+# A plain release, linked statically, because the image has no libraries.
+RUN cargo rustc --release --locked --package=spine-node --bin=spine -- \
+    -Ctarget-feature=+crt-static -Cstrip=symbols -Clink-arg=-Wl,-z,pack-relative-relocs \
+    -Clink-arg=deploy/static/name_services.c -Clink-arg=-Wl,--undefined=__nss_configure_lookup
+RUN cargo x package --binary target/release/spine image
 
-# `--build-context files=target/package/image` replaces this stage by files that are built already.
+# For the faster binary of the packages, run `cargo x package image`, which takes about an hour. Then replace this
+# stage with `--build-context files=target/package/image`.
 FROM scratch AS files
 COPY --from=build /src/target/package/image/ /
 

@@ -1,9 +1,11 @@
 # Three servers on one machine: run `docker compose up --wait` in this folder.
-# On empty volumes they found a cluster with TLS and access control. The volumes of a cluster without an identity,
-# as release 0.4.0 created it, keep their mode and their ports.
+# On empty volumes they found a cluster with TLS and access control. The volumes of a cluster without an identity
+# keep their mode and their ports.
 
 x-container: &container
-  build: { context: ../.., dockerfile: deploy/container/Dockerfile }
+  # Only `prepare` builds the image, if it is missing, so that Spine is compiled once.
+  image: spine
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
 
@@ -37,6 +39,7 @@ services:
   # mounted where the image's user owns a directory, which makes that user their owner.
   prepare:
     <<: *container
+    build: { context: ../.., dockerfile: deploy/container/Dockerfile }
     command: [init, --prepare, --out=/var/lib/spine, --recovery-file=/tmp/spine-recovery.txt]
     volumes: ["founding:/var/lib/spine", "recovery:/tmp"]
 

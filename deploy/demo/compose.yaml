@@ -1,5 +1,5 @@
-# The programs of run.py as containers. Run `docker compose up` in this folder, then `docker compose stop email-svc`, `start email-svc` or
-# `kill email-svc`.
+# The programs of run.py as containers. Run `docker compose up` in this folder, then `docker compose stop email-svc`,
+# `start email-svc` or `kill email-svc`.
 name: spine-demo
 
 services:
@@ -19,11 +19,14 @@ services:
     command: ["kiosk.py", "email-svc", "--host", "0.0.0.0", "--port", "5001", "--url", "http://email-svc:5001"]
     environment: { REG_URL: "http://registry:8500" }
     depends_on: { registry: { condition: service_healthy } }
+    # A kiosk needs time to deregister. Without this line, Podman 4.3 kills it at once.
+    stop_grace_period: 10s
 
   photo-svc:
     build: { context: ../.., dockerfile: deploy/demo/Dockerfile, target: spine-run }
     command: ["run", "photo-svc", "--addr", "registry:8502", "--port", "5002", "--http", "/health", "--", "python", "photo.py", "--host", "0.0.0.0", "--port", "5002"]
     depends_on: { registry: { condition: service_healthy } }
+    stop_grace_period: 10s
 
   gateway:
     build: { context: ../.., dockerfile: deploy/demo/Dockerfile, target: python }

@@ -1,6 +1,7 @@
 //! The container image, built from its recipe by buildah and by podman.
 
 use std::{
+    fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -63,6 +64,14 @@ fn build_context(place: &Path) -> PathBuf {
         }
     }
     context
+}
+
+/// No test runs the stage that compiles, but `static_link` tries these arguments.
+#[test]
+fn the_recipe_links_as_the_packages_do() {
+    let recipe = fs::read_to_string(repository().join("deploy/container/Dockerfile")).unwrap();
+    let arguments: Vec<_> = recipe.split_whitespace().filter(|word| word.starts_with("-C")).collect();
+    assert_eq!(arguments, package::binary::LINK_ARGUMENTS);
 }
 
 #[test]

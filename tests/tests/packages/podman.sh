@@ -1,5 +1,5 @@
 #!/bin/bash
-# Builds the image with podman, and runs it as docs/install.md does with Docker. See image.rs.
+# Builds the image with podman, and runs it as docs/cluster.md does with Docker. See image.rs.
 #
 #     podman.sh FILES
 #
