@@ -1,4 +1,5 @@
-//! `dig`, HAProxy and nginx against the DNS port of `spine dev`, while instances come and go.
+//! `dig`, HAProxy and nginx against the DNS port of `spine dev`, while instances come and go. And servers
+//! whose own DNS server is silent.
 //!
 //! Each test has a network namespace of its own, where the default ports are free. Needs root, and the
 //! programs, which `cargo x compat` installs.
@@ -7,7 +8,7 @@ use std::{
     collections::BTreeSet,
     fs,
     io::{BufRead, BufReader, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     path::Path,
     process::{Child, Command, Stdio},
     sync::{
@@ -18,9 +19,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use spine_testbed::process::Process;
 use spine_tests::{
     http, namespace,
-    spine_process::{SpineProcess, free_address},
+    spine_process::{self, SpineProcess, free_address},
     wait,
 };
 
@@ -310,5 +312,35 @@ fn nginx_follows_addresses() {
         nginx.arg("-p").arg(place.path()).arg("-c").arg(&file);
         let proxy = Proxy::start(&mut nginx, address);
         keeps_up(&server, &proxy);
+    });
+}
+
+#[test]
+fn a_silent_dns_server_does_not_delay_a_stop() {
+    namespace::sealed("a_silent_dns_server_does_not_delay_a_stop", || {
+        let directory = tempfile::tempdir().unwrap();
+        let (silent, settings) =
+            (UdpSocket::bind("127.0.0.1:53").unwrap(), directory.path().join("resolv.conf"));
+        // A lookup gives up after a minute, which is longer than this test waits.
+        fs::write(&settings, "nameserver 127.0.0.1\noptions timeout:30 attempts:2\n").unwrap();
+        rustix::mount::mount_bind(&settings, "/etc/resolv.conf").unwrap();
+        namespace::hosts(&["a.test", "b.test"], directory.path());
+        let [mut a, mut b] = [("a", "127.0.0.1:8500"), ("b", "off")].map(|(name, http)| {
+            let mut serve = Command::new(spine_process::binary());
+            serve.args(["serve", "--governance", "open", "--grpc-addr", "off", "--http-addr", http]);
+            serve.args(["--name", name, "--initial-cluster", "a=a.test:8300,b=b.test:8310", "--data-dir"]);
+            let mut server = Process::new(name, directory.path().join(format!("{name}.log")));
+            server.start(serve.arg(directory.path().join(name))).unwrap();
+            server
+        });
+        let is_ready =
+            || Command::new("curl").args(["-sf", "127.0.0.1:8500/readyz"]).status().unwrap().success();
+        a.await_ready(PATIENCE, is_ready).unwrap();
+
+        fs::write(directory.path().join("hosts"), "127.0.0.1 localhost a.test\n").unwrap();
+        b.kill().unwrap();
+        silent.set_read_timeout(Some(PATIENCE)).unwrap();
+        silent.recv(&mut [0; 512]).expect("a looks for b");
+        assert!(a.stop(PATIENCE / 2).unwrap().is_some_and(|status| status.success()), "{}", a.output());
     });
 }

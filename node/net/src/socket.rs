@@ -1,13 +1,20 @@
 //! Network: listeners and connections. Their streams are trait objects, so that a simulator can pass its own.
 
-use std::{fmt::Debug, io, net::SocketAddr, os::fd::AsFd, sync::Arc, time::Duration};
+use std::{
+    fmt::Debug,
+    io,
+    net::{SocketAddr, ToSocketAddrs},
+    os::fd::AsFd,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpSocket},
-    runtime::{self, Handle},
+    runtime::{self, Handle, Runtime},
 };
 
 use crate::{Descriptor, OpenFiles};
@@ -85,9 +92,17 @@ impl Net for OsNet {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        Ok(tokio::net::lookup_host((host, port)).await?.collect())
+        let name = (host.to_owned(), port);
+        Ok(LOOKUPS.spawn_blocking(move || name.to_socket_addrs()).await??.collect())
     }
 }
+
+/// Threads for the lookups of names. A lookup can't be cancelled, and a runtime that stops waits for its blocking
+/// threads. On the caller's runtime, a silent DNS server would thus delay the stop of a node.
+static LOOKUPS: LazyLock<Runtime> = LazyLock::new(|| {
+    let runtime = runtime::Builder::new_current_thread().thread_name("lookup").build();
+    runtime.expect("a runtime without drivers opens nothing")
+});
 
 /// Pause after a failed accept. The usual cause is a lack of open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
