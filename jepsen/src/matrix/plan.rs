@@ -81,9 +81,6 @@ impl MatrixPlan {
             (_, Workload::Mirror) if fault == FaultKind::Upgrade => {
                 Some("the mirror is upgraded after the servers")
             }
-            (_, Workload::Mesh) if fault == FaultKind::Upgrade => {
-                Some("this upgrade closes the open connections of the mesh")
-            }
             _ => None,
         }
     }
