@@ -7,6 +7,7 @@
 //! |---|---|
 //! | | `--consul`, then `--etcd` |
 //! | `--consul`, `--etcd` | Spine and that peer side by side, with targets and further options: see [`paired`] |
+//! | `--page DIR…` | nothing: prints the page of results from the output of such runs |
 //! | `--watchers` | one server: writes while a thousand clients watch one large service |
 //! | `--grants` | puts to three servers that use TLS, without credentials and with thousands of grants |
 //! | `--scale [--only install\|fanout]` | limits of three servers: see [`scale`] |
@@ -43,7 +44,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "[--consul | --etcd | --watchers | --grants | --scale [--only install|fanout] | --mesh | \
-                     --fleet [--hosts N] | --change | --mirror | --embedded] [--quick | --smoke]";
+                     --fleet [--hosts N] | --change | --mirror | --embedded | --page DIR…] [--quick | --smoke]";
 
 /// Size of a measurement.
 #[derive(Clone, Copy)]
@@ -76,6 +77,9 @@ fn main() -> BenchResult {
         measure_previous_release()?;
         spine_tests::http::install_tls_provider();
         return measure(&arguments.collect::<Vec<_>>());
+    }
+    if arguments.next_if_eq(&"--page").is_some() {
+        return paired::page::print(arguments);
     }
     if arguments.next_if_eq(&"--etcd").is_some() {
         return paired::measure(Peer::Etcd, arguments);

@@ -13,6 +13,7 @@ mod idle;
 mod loads;
 mod member;
 mod options;
+pub(crate) mod page;
 mod part;
 mod plan;
 mod plot;

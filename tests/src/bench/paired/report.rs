@@ -15,9 +15,9 @@ use crate::BenchResult;
 /// Figures of the finished steps.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
-    conditions: String,
+    pub(super) conditions: String,
     steps: Vec<String>,
-    rows: Vec<Row>,
+    pub(super) rows: Vec<Row>,
 }
 
 impl Report {
@@ -25,11 +25,14 @@ impl Report {
         Self { conditions, steps: Vec::new(), rows: Vec::new() }
     }
 
+    pub(super) fn read(file: &Path) -> BenchResult<Self> {
+        let saved = fs::read(file).map_err(|error| format!("no figures in {}: {error}", file.display()))?;
+        Ok(serde_json::from_slice(&saved)?)
+    }
+
     /// Reads the report of an earlier run, which must have had the same conditions.
     pub(crate) fn resume(file: &Path, conditions: &str) -> BenchResult<Self> {
-        let saved =
-            fs::read(file).map_err(|error| format!("nothing to resume in {}: {error}", file.display()))?;
-        let report: Self = serde_json::from_slice(&saved)?;
+        let report = Self::read(file)?;
         ensure(report.conditions == conditions, || {
             format!(
                 "{} is of other programs, or of another size or machine; run without --resume",
