@@ -1,4 +1,4 @@
-# Static pod that runs a Spine server in the place of kubeadm's etcd. docs/kubernetes.md fills in the four words in capitals.
+# Static pod that runs a Spine server in the place of kubeadm's etcd. docs/etcd.md fills in the four words in capitals.
 apiVersion: v1
 kind: Pod
 metadata:

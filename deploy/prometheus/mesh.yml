@@ -1,4 +1,4 @@
-# Prometheus finds the sidecars in the registry and scrapes them. docs/mesh-metrics.md describes the metrics.
+# Prometheus finds the sidecars in the registry and scrapes them. docs/monitoring.md describes the metrics.
 scrape_configs:
   - job_name: spine-sidecars
     scrape_interval: 15s

@@ -42,6 +42,8 @@ const FOUNDERS: &[&str] = &["cargo run", "spine dev", "spine serve", "spine init
 /// Words of commands that change data. These run once; others are repeated until their output is right.
 const CHANGES: &[&str] =
     &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate ", " cutover ", " rollout "];
+/// Heading from which on a page needs Kubernetes' programs. The test `kubernetes` runs those commands.
+const KUBERNETES: &str = "\n## Kubernetes\n";
 /// Process ID of the newest leader that `spine dev --servers` has printed.
 const LEADER_PID: &str = r"$(sed -n 's/.*(pid \(.*\)) is the leader/\1/p' /tmp/server* | tail -n 1)";
 
@@ -86,7 +88,8 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     fs::write(bin.join("spine"), script).expect("an empty directory");
     fs::set_permissions(bin.join("spine"), fs::Permissions::from_mode(0o755)).expect("a fresh file");
     let text = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
-    let steps = steps(&fs::read_to_string(text).expect("the page is there"));
+    let text = fs::read_to_string(text).expect("the page is there");
+    let steps = steps(text.split(KUBERNETES).next().unwrap_or_default());
     environment.push(("HOME", "/tmp".to_owned()));
     let mut shell = Shell::new(bin, &environment);
     // Without a terminal, curl prints its progress.
@@ -183,12 +186,11 @@ fn commands_and_options_in_the_pages_exist() {
     assert!(helps.len() > 150, "the commands are found in the help");
     let settings = &helps[&["serve".to_owned()][..]];
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let docs = fs::read_dir(root.join("docs")).expect("the folder is there");
-    let pages = docs.map(|page| page.expect("it can be read").path());
+    let folders = ["docs", "docs/reference"].map(|name| fs::read_dir(root.join(name)).expect("a folder"));
+    let pages = folders.into_iter().flatten().map(|page| page.expect("it can be read").path());
+    let generated = ["commands.md", "consul-to-grpc.md", "errors.md", "grpc.md", "metrics.md", "settings.md"];
+    let pages = pages.filter(|page| page.is_file() && !generated.iter().any(|name| page.ends_with(name)));
     let mut missing = Vec::new();
-    let written = ["agent", "compatibility", "definitions", "limits", "mirror", "policies", "ports"]
-        .map(|name| root.join(format!("docs/reference/{name}.md")));
-    let pages = pages.filter(|page| page.is_file()).chain(written);
     for page in pages.chain([root.join("README.md"), root.join("SECURITY.md")]) {
         for code in code(&fs::read_to_string(&page).expect("a page is text")) {
             // `--` precedes the command of another program.
@@ -226,18 +228,13 @@ fn getting_started() {
 }
 
 #[test]
-fn tls() {
-    namespace::sealed("tls", || run_page("docs/tls.md"));
+fn manual_setup() {
+    namespace::sealed("manual_setup", || run_page("docs/manual-setup.md"));
 }
 
 #[test]
-fn setup_by_hand() {
-    namespace::sealed("setup_by_hand", || run_page("docs/setup-by-hand.md"));
-}
-
-#[test]
-fn governance() {
-    namespace::sealed("governance", || run_page("docs/governance.md"));
+fn access() {
+    namespace::sealed("access", || run_page("docs/access.md"));
 }
 
 #[test]
@@ -246,40 +243,8 @@ fn teams() {
 }
 
 #[test]
-fn grants() {
-    namespace::sealed("grants", || run_page("docs/grants.md"));
-}
-
-#[test]
-fn audit() {
-    namespace::sealed("audit", || run_page("docs/audit.md"));
-}
-
-#[test]
-fn secrets() {
-    namespace::sealed("secrets", || run_page("docs/secrets.md"));
-}
-
-#[test]
-fn mesh() {
-    // Installed here, because the namespace has no network.
-    let environment = vec![("SPINE_ENVOY_BINARY", envoy::install().display().to_string())];
-    namespace::sealed("mesh", || run_page_with("docs/mesh.md", environment));
-}
-
-#[test]
-fn mirror() {
-    namespace::sealed("mirror", || run_page("docs/mirror.md"));
-}
-
-#[test]
-fn login() {
-    namespace::sealed("login", || run_page("docs/login.md"));
-}
-
-#[test]
-fn dns() {
-    namespace::sealed("dns", || run_page("docs/dns.md"));
+fn consul() {
+    namespace::sealed("consul", || run_page("docs/consul.md"));
 }
 
 #[test]
@@ -298,8 +263,8 @@ fn backups() {
 }
 
 #[test]
-fn health_checks() {
-    namespace::sealed("health_checks", || run_page("docs/health-checks.md"));
+fn services() {
+    namespace::sealed("services", || run_page("docs/services.md"));
 }
 
 #[test]
@@ -308,19 +273,26 @@ fn policies() {
 }
 
 #[test]
-fn standby_region() {
-    namespace::sealed("standby_region", || run_page("docs/standby-region.md"));
+fn transactions() {
+    namespace::sealed("transactions", || run_page("docs/reference/keys.md"));
 }
 
 #[test]
-fn canary() {
+fn mesh() {
+    // Installed here, because the namespace has no network.
     let environment = vec![("SPINE_ENVOY_BINARY", envoy::install().display().to_string())];
-    namespace::sealed("canary", || run_page_with("docs/canary.md", environment));
+    namespace::sealed("mesh", || run_page_with("docs/mesh.md", environment));
 }
 
 #[test]
-fn coredns() {
+fn traffic() {
+    let environment = vec![("SPINE_ENVOY_BINARY", envoy::install().display().to_string())];
+    namespace::sealed("traffic", || run_page_with("docs/traffic.md", environment));
+}
+
+#[test]
+fn dns() {
     let program = compat::conda_program("coredns", "1.8.4");
     let path = format!("{BIN}:{}", path_with(program.parent().expect("it is in a directory")));
-    namespace::sealed("coredns", || run_page_with("docs/coredns.md", vec![("PATH", path)]));
+    namespace::sealed("dns", || run_page_with("docs/dns.md", vec![("PATH", path)]));
 }

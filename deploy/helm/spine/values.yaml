@@ -48,7 +48,7 @@ storage:
   className: ""
 
 # With `limits: { memory: 1Gi }`, a server stays within that memory, and refuses what doesn't fit. Without a limit it
-# takes the memory of its node for its own. docs/sizing.md says how much a state needs.
+# takes the memory of its node for its own. docs/operate.md says how much a state needs.
 resources:
   requests: { cpu: 500m, memory: 512Mi }
 
@@ -69,7 +69,7 @@ topologySpreadConstraints: []
 podSecurityContext: {}
 securityContext: {}
 
-# Copies this cluster's Services into a catalog: docs/kubernetes-sync.md.
+# Copies this cluster's Services into a catalog: docs/other-clusters.md.
 sync:
   # Name of this Kubernetes cluster in Spine. Empty: no sync runs.
   name: ""

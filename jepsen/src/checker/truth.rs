@@ -136,7 +136,7 @@ fn silences_hosts(event: Event) -> bool {
     matches!(event, Event::PowerLoss | Event::ZoneLoss | Event::HostReceivesNothing | Event::HostSendsNothing)
 }
 
-/// False for gRPC at an agent without servers, which answers only Consul's API and DNS, as `docs/agent.md` says.
+/// False for gRPC at an agent without servers, which answers only Consul's API and DNS, as `docs/services.md` says.
 fn is_answer_promised(event: Event, view: View) -> bool {
     let is_cut_off = matches!(event, Event::HostsCutOff | Event::Outage | Event::RepeatedOutage);
     !is_cut_off || view != View { api: Api::Grpc, is_at_agent: true }

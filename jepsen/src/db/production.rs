@@ -1,4 +1,4 @@
-//! Setup of a cluster as `docs/secure-cluster.md` describes it: `spine init`, and invitations.
+//! Setup of a cluster as `docs/cluster.md` describes it: `spine init`, and invitations.
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! Rotations of the sealing key between the faults, by the steps of `docs/secrets.md`:
+//! Rotations of the sealing key between the faults, by the steps of `docs/manual-setup.md`:
 //!
 //! 1. Each server gets the new key beside the old one, and a restart.
 //! 2. `spine seal rotate`.

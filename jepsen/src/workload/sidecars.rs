@@ -128,7 +128,7 @@ pub(super) const FIRST_SPLIT: u64 = 2;
 ///
 /// For the delta caller, versions come and go, so its sidecar adds and removes clusters, and opens new
 /// connections. For the other one only the shares change: with state of the world, a sidecar that changes
-/// servers may lose a removed cluster before its routes, which `docs/mesh.md` names as a limit.
+/// servers may lose a removed cluster before its routes, which `docs/reference/mesh.md` names as a limit.
 pub(super) async fn store_split(mesh: &Mesh, number: u64) -> Result<u64, spine_client::Error> {
     let (coming_and_going, shifting): (&[_], _) = match number % 3 {
         0 => (&[("v1", 100)], [("v1", 99), ("v2", 1)]),

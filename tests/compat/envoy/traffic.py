@@ -19,7 +19,7 @@ import traffic_clients
 
 WAYS = ("direct", "sidecars", "gateway")
 
-# Differences that `docs/mesh.md` lists, as patterns for `WAY: DIFFERENCE`. Each must occur, and no other.
+# Differences that `docs/reference/mesh.md` lists, as patterns for `WAY: DIFFERENCE`. Each must occur, and no other.
 INTENDED = [
     r".*: request header (x-request-id|x-forwarded-proto|x-forwarded-client-cert) is added",
     r"gateway: request header (x-forwarded-for|x-envoy-external-address) is added",

@@ -1,4 +1,4 @@
-//! Programs that carry Spine, as `docs/embedding.md` describes them.
+//! Programs that carry Spine, as `docs/programming.md` describes them.
 
 mod blocked;
 mod habits;

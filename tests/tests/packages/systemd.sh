@@ -59,7 +59,7 @@ supervise() {
     eventually n2 'spine kv put restarted yes'
 }
 
-# The steps of docs/install.md.
+# The steps of docs/cluster.md.
 keep_a_definition_private() {
     on web7 'useradd --system --user-group spine-agent; systemctl restart spine-agent'
     on web7 "umask 077; echo '$(definition db)' >db.hcl"

@@ -16,7 +16,7 @@ use crate::{
     weighted_routes,
 };
 
-/// Route that an agent without a leader opens to every token with a right on its host, as `docs/agent.md` says.
+/// Route that an agent without a leader opens to every token with a right on its host, as `docs/reference/agent.md` says.
 const OPENED: &str = "agent GET /v1/agent/self";
 
 pub(crate) async fn run(mode: &'static str, seed: u64) -> Verdict {

@@ -15,6 +15,7 @@ mod duplicates;
 mod features;
 mod install;
 mod links;
+mod manual;
 mod metadata;
 mod modules;
 mod providers;
@@ -85,6 +86,15 @@ fn anchors_of_links_lead_to_headings() {
     let mut documents = tree::files();
     documents.retain(|path| tree::has_extension(path, "md") && !tree::is_verbatim(path));
     none(anchors::violations(&documents.iter().map(|path| (path.as_str(), tree::read(path))).collect()));
+}
+
+#[test]
+fn documents_are_short_and_name_no_release() {
+    let mut files = tree::files();
+    files.retain(|path| tree::has_extension(path, "md"));
+    let documents: Vec<_> = files.iter().map(|path| (path.as_str(), tree::read(path))).collect();
+    let releases = documents.iter().flat_map(|(path, text)| manual::releases(path, text));
+    none(releases.chain(manual::too_long(&documents)));
 }
 
 #[test]

@@ -98,7 +98,7 @@ mod tests {
             |file: &str| Vec::from_iter(affected_packages(&workspace, &[file.to_owned()]).unwrap());
         assert_eq!(affected("node/agent/src/gone.rs"), ["spine-agent", "spine-node", "spine-tests"]);
         assert_eq!(affected("node/core/tests/scripts/new"), ["spine-core", "spine-tests"]);
-        assert_eq!(affected("docs/agent.md"), ["spine-tests"]);
+        assert_eq!(affected("docs/services.md"), ["spine-tests"]);
         assert!(affected("Cargo.lock").iter().any(|name| name == "spine-core"));
     }
 

@@ -69,7 +69,7 @@ const SECURE_CLUSTER: &[&str] = &[
     "node/net/",
     "node/server/src",
     "node/src/",
-    "docs/secure-cluster.md",
+    "docs/cluster.md",
 ];
 /// Code that reads what earlier releases have stored or sent.
 const FORMATS: &[&str] = &["node/core/src", "node/replica/src", "node/storage/src", "tests/upgrade/"];
@@ -91,7 +91,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
     .in_lane(Background)
     .in_share(5)
     .only(&["a_program_compiles"]),
-    program("outside", Outside, &["Cargo.", "docs/embedding.md", "client/README.md"]),
+    program("outside", Outside, &["Cargo.", "docs/programming.md", "client/README.md"]),
     program("host_agent", Compat, &["node/agent/src"]).in_lane(Clients1),
     program(
         "tenants",
@@ -117,7 +117,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
         .in_lane(Alone)
         .in_share(1)
         .only(&["--skip", "crate_etcd_client"]),
-    program("kubernetes", Compat, &[ETCD, "node/kubernetes/", "deploy/kubernetes", "docs/kubernetes.md"]),
+    program("kubernetes", Compat, &[ETCD, "node/kubernetes/", "deploy/kubernetes", "docs/etcd.md"]),
     program(
         "consul_compat",
         Compat,
@@ -142,7 +142,9 @@ pub(crate) const PROGRAMS: &[Program] = &[
     .in_lane(Clients3)
     .in_share(1),
     program("dns", Compat, &["node/dialects/dns/src", "node/server/src/server/dns"]).in_lane(Clients3),
-    program("stubs", Compat, &["proto/", "docs/grpc.md", "tests/compat/stubs"]).in_lane(Clients3).in_share(2),
+    program("stubs", Compat, &["proto/", "docs/programming.md", "tests/compat/stubs"])
+        .in_lane(Clients3)
+        .in_share(2),
     program("backups", Compat, &["node/server/src/backup"]).in_lane(Clients1).in_share(2),
     program("programs", Compat, &[CONSUL, ETCD]),
     program("packages", Compat, &["deploy/", "tests/x/src/package"]),

@@ -1,5 +1,5 @@
 //! Settings with which Envoy passes HTTP on as it comes. Its defaults refuse or change much that servers accept.
-//! `docs/mesh.md` lists the differences that remain.
+//! `docs/reference/mesh.md` lists the differences that remain.
 
 use super::common::{is_http, is_http2};
 use crate::envoy::{
