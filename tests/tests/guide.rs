@@ -31,6 +31,7 @@ const SERVERS: &[&str] = &[
     "spine serve",
     "spine init",
     "spine join",
+    "spine run photo",
     "spine connect envoy",
     "spine mirror consul",
     "python3 -m http.server",

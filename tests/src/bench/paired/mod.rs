@@ -23,7 +23,11 @@ mod step;
 pub(crate) mod threads;
 mod turn;
 
-use std::{fs, num::NonZero, time::Instant};
+use std::{
+    fs,
+    num::NonZero,
+    time::{Duration, Instant},
+};
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -79,10 +83,12 @@ async fn run_steps(options: &Options, report: &mut Report) -> BenchResult {
                     continue;
                 }
                 println!("{name}");
-                let (began, mut step) = (Instant::now(), Step::new(options, column));
+                let (began, stolen, mut step) = (Instant::now(), stolen_time()?, Step::new(options, column));
                 match (part.measure)(&mut step).await {
                     Ok(()) => {
                         report.add_step(name, step.into_rows());
+                        report.took += began.elapsed();
+                        report.stolen += stolen_time()?.saturating_sub(stolen);
                         report.save(&options.out.join(PROGRESS))?;
                         println!("  took {:.1?}", began.elapsed());
                     }
@@ -96,6 +102,15 @@ async fn run_steps(options: &Options, report: &mut Report) -> BenchResult {
     }
     ensure(failed.is_empty(), || format!("steps failed: {}", failed.join("; ")))?;
     ensure(!report.is_empty(), || "nothing was measured; check --only, --column and --load".into())
+}
+
+/// Mean time since boot for which a core waited for the host of this virtual machine.
+fn stolen_time() -> BenchResult<Duration> {
+    let statistics = fs::read_to_string("/proc/stat")?;
+    let ticks: u64 =
+        statistics.split_whitespace().nth(8).ok_or("/proc/stat lacks the stolen time")?.parse()?;
+    let cores = u32::try_from(statistics.lines().filter(|line| line.starts_with("cpu")).count() - 1)?;
+    Ok(Duration::from_millis(10 * ticks) / cores)
 }
 
 /// Describes the programs, the size and the machine. A run is resumed only under the same conditions.

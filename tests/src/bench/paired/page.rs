@@ -35,7 +35,7 @@ pub(crate) fn print<'a>(directories: impl Iterator<Item = &'a str>) -> BenchResu
 
 fn write_table(page: &mut String, report: &Report) -> BenchResult {
     let peer = &report.rows.first().ok_or("a run has no figures")?.peer;
-    writeln!(page, "\n## Beside {peer}\n{}\n", report.conditions)?;
+    writeln!(page, "\n## Beside {peer}\n{}\n", report.description())?;
     writeln!(page, "| figure | unit | Spine | {peer} | ratio |\n|---|---|---|---|---|")?;
     let mut load = "";
     for row in &report.rows {
@@ -89,7 +89,7 @@ mod tests {
         report.add_step("puts".into(), rows);
         let mut page = String::new();
         write_table(&mut page, &report).unwrap();
-        let lines: Vec<Vec<_>> = page.lines().skip(6).map(|line| line.split(" | ").collect()).collect();
+        let lines: Vec<Vec<_>> = page.lines().skip(7).map(|line| line.split(" | ").collect()).collect();
         assert_eq!(
             lines.iter().map(|cells| [cells[0], cells[4]]).collect::<Vec<_>>(),
             [["| put: throughput", "2.00 (1.00–4.00) |"], ["| put: server CPU", "**3.00** (one pair) |"]]

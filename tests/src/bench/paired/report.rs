@@ -1,6 +1,6 @@
 //! Rows of a run: saved after each step, and shown as tables or as JSON.
 
-use std::{fmt, fs, path::Path};
+use std::{fmt, fs, path::Path, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -15,14 +15,18 @@ use crate::BenchResult;
 /// Figures of the finished steps.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
-    pub(super) conditions: String,
+    conditions: String,
     steps: Vec<String>,
     pub(super) rows: Vec<Row>,
+    /// Duration of the steps.
+    pub(super) took: Duration,
+    /// Mean time for which a core of this virtual machine waited for its host during the steps.
+    pub(super) stolen: Duration,
 }
 
 impl Report {
     pub(crate) fn new(conditions: String) -> Self {
-        Self { conditions, steps: Vec::new(), rows: Vec::new() }
+        Self { conditions, steps: Vec::new(), rows: Vec::new(), took: Duration::ZERO, stolen: Duration::ZERO }
     }
 
     pub(super) fn read(file: &Path) -> BenchResult<Self> {
@@ -47,6 +51,12 @@ impl Report {
         let new = file.with_extension("new");
         fs::write(&new, serde_json::to_vec(self)?)?;
         Ok(fs::rename(new, file)?)
+    }
+
+    /// Programs, size and machine as a list, with the noise of that machine.
+    pub(super) fn description(&self) -> String {
+        let percent = 100.0 * self.stolen.div_duration_f64(self.took.max(Duration::from_nanos(1)));
+        format!("{}\n- CPU time stolen by the machine's host: {percent:.0} %", self.conditions)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -135,7 +145,7 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "{}\n\nCells are min / median / max, or - if not measured. A row may name another peer.\n",
-            self.conditions
+            self.description()
         )?;
         self.write_table(f, false)?;
         writeln!(
