@@ -1,12 +1,10 @@
 //! Checks of `spine doctor`: it complains while something is broken, and its advice heals.
 
-use std::{collections::BTreeSet, fs};
+use std::collections::BTreeSet;
 
 use serde::Deserialize;
-use serde_json::json;
-use spine_testbed::http::Response;
 
-use super::{FIRST_HOST, Failure, OPERATOR, PATIENCE, Rule, Scenario, site::SHARED, typing::printed};
+use super::{Failure, OPERATOR, PATIENCE, Rule, Scenario, typing::printed};
 
 /// Checks whose warnings are about the real machine, which all servers of a run share.
 const OF_MACHINE: [&str; 7] =
@@ -32,14 +30,9 @@ struct Finding {
 /// Command that a remedy asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Advice {
-    Move {
-        server: String,
-        line: String,
-    },
+    Move { server: String, line: String },
     Rotate(String),
     CloseMode(String),
-    /// Removal of a node, for which there is only the HTTP API.
-    Deregister(String),
     Other(String),
 }
 
@@ -119,10 +112,10 @@ impl Scenario {
             "cluster CA" => line("spine rotate").map(Advice::Rotate),
             "mode" => line("spine governance mode all").map(Advice::CloseMode),
             "mass failure" => line("spine health release").map(Advice::Other),
-            "hosts" if finding.remedy.contains("deregister the node") => {
+            "hosts" => {
                 let mut silent = finding.measured.rsplit(": ").next()?.split(", ");
                 let gone = silent.find(|host| !self.model.hosts.contains(*host))?;
-                Some(Advice::Deregister(gone.to_owned()))
+                line("spine nodes remove").map(|line| Advice::Other(line.replace("NAME", gone)))
             }
             _ => None,
         }
@@ -137,19 +130,8 @@ impl Scenario {
                 self.model.mode = super::settings::PUBLIC_DISCOVERY;
                 self.must(OPERATOR, line).map(drop)
             }
-            Advice::Deregister(node) => self.deregister(node),
             Advice::Other(line) => self.must(OPERATOR, line).map(drop),
         }
-    }
-
-    fn deregister(&mut self, node: &str) -> Result<(), Failure> {
-        let file = format!("{SHARED}/token-{}", self.next_number());
-        self.must(OPERATOR, &format!("spine token write --policy global-management --out {file}"))?;
-        let (token, body) = (fs::read_to_string(file)?, json!({ "Node": node }).to_string());
-        self.site.note(&format!("# PUT /v1/catalog/deregister {body}"))?;
-        let response =
-            self.send(FIRST_HOST, Some(token.trim()), "PUT", "/v1/catalog/deregister", body.as_bytes());
-        Rule::Advice.require(response.as_ref().is_ok_and(Response::is_success), || format!("{response:?}"))
     }
 
     fn findings(&self) -> Result<Vec<Finding>, String> {
