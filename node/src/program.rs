@@ -10,17 +10,29 @@ pub(crate) mod server;
 pub(crate) mod setup;
 mod summary;
 
-use std::{fmt::Display, io};
+use std::{fmt::Display, io, time::Duration};
 
 use spine_server::Exit;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::{
+    runtime::Builder,
+    signal::unix::{Signal, SignalKind, signal},
+};
+
+/// Time for the tasks of a finished command to end. It isn't kept waiting by what can't be cancelled, such as a
+/// checkpoint or the lookup of a name.
+const TASKS_END_WITHIN: Duration = Duration::from_millis(100);
 
 /// Runs a command for which one thread is enough.
 pub(crate) fn on_one_thread(command: impl Future<Output = Exit>) -> Exit {
-    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(command),
-        Err(error) => fail(Exit::Error, &error),
-    }
+    run_on(&mut Builder::new_current_thread(), command).unwrap_or_else(|exit| exit)
+}
+
+/// Runs a command on a new runtime.
+fn run_on<T>(runtime: &mut Builder, command: impl Future<Output = T>) -> Result<T, Exit> {
+    let runtime = runtime.enable_all().build().map_err(|error| fail(Exit::Error, &error))?;
+    let result = runtime.block_on(command);
+    runtime.shutdown_timeout(TASKS_END_WITHIN);
+    Ok(result)
 }
 
 /// Receives SIGTERM, SIGINT and SIGHUP.

@@ -315,15 +315,34 @@ fn nginx_follows_addresses() {
     });
 }
 
+/// Becomes the namespace's DNS server. A lookup gives up after a minute, which is longer than these tests wait.
+fn silent_dns_server(directory: &Path) -> UdpSocket {
+    let settings = directory.join("resolv.conf");
+    fs::write(&settings, "nameserver 127.0.0.1\noptions timeout:30 attempts:2\n").unwrap();
+    rustix::mount::mount_bind(&settings, "/etc/resolv.conf").unwrap();
+    UdpSocket::bind("127.0.0.1:53").unwrap()
+}
+
+#[test]
+fn a_silent_dns_server_does_not_outlast_the_timeout_of_a_command() {
+    namespace::sealed("a_silent_dns_server_does_not_outlast_the_timeout_of_a_command", || {
+        let directory = tempfile::tempdir().unwrap();
+        let _silent = silent_dns_server(directory.path());
+        let start = Instant::now();
+        let mut get = Command::new(spine_process::binary());
+        let output =
+            get.args(["kv", "get", "k", "--addr", "a.test:8502", "--timeout", "1s"]).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("the lookup of the name did not end in time"), "{error}");
+        assert!(start.elapsed() < PATIENCE / 2, "{:?}", start.elapsed());
+    });
+}
+
 #[test]
 fn a_silent_dns_server_does_not_delay_a_stop() {
     namespace::sealed("a_silent_dns_server_does_not_delay_a_stop", || {
         let directory = tempfile::tempdir().unwrap();
-        let (silent, settings) =
-            (UdpSocket::bind("127.0.0.1:53").unwrap(), directory.path().join("resolv.conf"));
-        // A lookup gives up after a minute, which is longer than this test waits.
-        fs::write(&settings, "nameserver 127.0.0.1\noptions timeout:30 attempts:2\n").unwrap();
-        rustix::mount::mount_bind(&settings, "/etc/resolv.conf").unwrap();
+        let silent = silent_dns_server(directory.path());
         namespace::hosts(&["a.test", "b.test"], directory.path());
         let [mut a, mut b] = [("a", "127.0.0.1:8500"), ("b", "off")].map(|(name, http)| {
             let mut serve = Command::new(spine_process::binary());

@@ -14,11 +14,9 @@ use spine_server::{
     server::{Server, Starting, systemd},
     telemetry,
 };
+use tokio::runtime::Builder;
 
-use super::{fail, raise_open_files, signals, summary};
-
-/// Time for the tasks of a stopped server to end. A checkpoint that is still being written isn't awaited.
-const TASKS_END_WITHIN: Duration = Duration::from_millis(100);
+use super::{fail, raise_open_files, run_on, signals, summary};
 
 /// Interval between two looks for a new address from `spine move`.
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,13 +73,8 @@ pub(crate) fn serve(
     let mut when_ready = Some(when_ready);
     loop {
         // Listeners, dialects and probes share this runtime. The replication has threads of its own.
-        let runtime =
-            match tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build() {
-                Ok(runtime) => runtime,
-                Err(error) => return fail(Exit::Error, &error),
-            };
-        let exit = runtime.block_on(run(config, &resolve, print_summary, &mut when_ready));
-        runtime.shutdown_timeout(TASKS_END_WITHIN);
+        let serving = run(config, &resolve, print_summary, &mut when_ready);
+        let exit = run_on(Builder::new_multi_thread().thread_name("spine"), serving).unwrap_or_else(Some);
         config = match exit.map_or_else(|| resolve().map_err(|error| fail(Exit::Usage, &error)), Err) {
             Ok(config) => config,
             Err(exit) => return exit,
