@@ -110,7 +110,7 @@ fn stolen_time() -> BenchResult<Duration> {
     let ticks: u64 =
         statistics.split_whitespace().nth(8).ok_or("/proc/stat lacks the stolen time")?.parse()?;
     let cores = u32::try_from(statistics.lines().filter(|line| line.starts_with("cpu")).count() - 1)?;
-    Ok(Duration::from_millis(10 * ticks) / cores)
+    Ok(Duration::from_secs(ticks) / u32::try_from(rustix::param::clock_ticks_per_second())? / cores)
 }
 
 /// Describes the programs, the size and the machine. A run is resumed only under the same conditions.

@@ -7,6 +7,7 @@ use super::{
     figure::{Better, Row},
     options::Column,
     report::{Report, rounded},
+    turn::{P50, P99},
 };
 use crate::BenchResult;
 
@@ -18,10 +19,9 @@ do different work. Figures are medians. A ratio is Spine : peer, pair by pair, w
 is ahead, and only then is a load's latency or CPU time shown beside its throughput. *Secure* is with TLS and credentials.
 ";
 /// Figures that help to diagnose a run.
-const DIAGNOSTIC: [&str; 5] =
-    ["p99", "p99.9", "thread wakeups", "generator CPU", "agent's part of server CPU"];
+const DIAGNOSTIC: [&str; 3] = ["thread wakeups", "generator CPU", "agent's part of server CPU"];
 /// Figures that mostly follow from the throughput of their load.
-const SECONDARY: [&str; 2] = ["p50", "server CPU"];
+const SECONDARY: [&str; 4] = [P50, P99, "p99.9", "server CPU"];
 
 /// Prints the page, with a table for each directory.
 pub(crate) fn print<'a>(directories: impl Iterator<Item = &'a str>) -> BenchResult {
@@ -84,7 +84,7 @@ mod tests {
             named("put: throughput", Better::Higher, &[10.0, 20.0, 40.0]),
             named("put: p50", Better::Lower, &[5.0]),
             named("put: p99", Better::Lower, &[50.0]),
-            named("put: server CPU", Better::Lower, &[30.0]),
+            named("put: generator CPU", Better::Lower, &[30.0]),
         ];
         report.add_step("puts".into(), rows);
         let mut page = String::new();
@@ -92,7 +92,7 @@ mod tests {
         let lines: Vec<Vec<_>> = page.lines().skip(7).map(|line| line.split(" | ").collect()).collect();
         assert_eq!(
             lines.iter().map(|cells| [cells[0], cells[4]]).collect::<Vec<_>>(),
-            [["| put: throughput", "2.00 (1.00–4.00) |"], ["| put: server CPU", "**3.00** (one pair) |"]]
+            [["| put: throughput", "2.00 (1.00–4.00) |"], ["| put: p99", "**5.00** (one pair) |"]]
         );
     }
 }
