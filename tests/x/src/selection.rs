@@ -34,10 +34,12 @@ impl Selection {
     }
 
     fn has(&self, run: &ShortRun) -> bool {
-        match self {
-            Self::Share(share) => run.share.is_none_or(|own| own == *share),
-            Self::Changed(_) => self.covers(run.subjects) || self.covers(&["jepsen/src"]),
-        }
+        self.has_turn(run.share) && (self.covers(run.subjects) || self.covers(&["jepsen/src"]))
+    }
+
+    /// False for what belongs to another share.
+    fn has_turn(&self, share: Option<u32>) -> bool {
+        !matches!((self, share), (Self::Share(running), Some(own)) if own != *running)
     }
 
     /// True if this run checks a path that begins with one of these.
@@ -97,11 +99,7 @@ impl Selection {
     }
 
     fn runs(&self, program: &Program) -> bool {
-        let is_selected = match self {
-            Self::Share(share) => program.share.is_none_or(|own| own == *share),
-            Self::Changed(_) => self.concerns(program),
-        };
-        is_selected && program.lane.is_some()
+        program.lane.is_some() && self.has_turn(program.share) && self.concerns(program)
     }
 
     fn concerns(&self, program: &Program) -> bool {
