@@ -189,11 +189,14 @@ fn commands_and_options_in_the_pages_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let folders = ["docs", "docs/reference"].map(|name| fs::read_dir(root.join(name)).expect("a folder"));
     let pages = folders.into_iter().flatten().map(|page| page.expect("it can be read").path());
-    let generated = ["commands.md", "consul-to-grpc.md", "errors.md", "grpc.md", "metrics.md", "settings.md"];
-    let pages = pages.filter(|page| page.is_file() && !generated.iter().any(|name| page.ends_with(name)));
     let mut missing = Vec::new();
-    for page in pages.chain([root.join("README.md"), root.join("SECURITY.md")]) {
-        for code in code(&fs::read_to_string(&page).expect("a page is text")) {
+    for page in pages.filter(|page| page.is_file()).chain([root.join("README.md"), root.join("SECURITY.md")])
+    {
+        let text = fs::read_to_string(&page).expect("a page is text");
+        if text.starts_with("<!-- Generated") {
+            continue;
+        }
+        for code in code(&text) {
             // `--` precedes the command of another program.
             let code = code.split(" -- ").next().unwrap_or_default();
             let words: Vec<String> = code.split_whitespace().skip(1).map(str::to_owned).collect();

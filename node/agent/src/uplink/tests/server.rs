@@ -25,7 +25,7 @@ pub(super) enum Fault {
     Starved(u32),
 }
 
-/// Work of a server, in hundredths of a renewal. The ratios are those of `tests/results/figures.md`.
+/// Work of a server, in hundredths of a renewal. The ratios come from runs of `cargo x bench --fleet`.
 pub(super) mod cost {
     pub(crate) const RENEWAL: u32 = 100;
     pub(crate) const REQUEST: u32 = 100;
