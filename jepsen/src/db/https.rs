@@ -25,12 +25,14 @@ pub(crate) fn create_files(
     )
 }
 
-pub(crate) fn server_arguments(directory: &Path, server: Host) -> [String; 4] {
+pub(crate) fn server_arguments(directory: &Path, server: Host) -> [String; 5] {
     let (folder, address) = (directory.join(FOLDER), server.address());
     [
         format!("--https-addr={address}:{PORT}"),
         // An agent that uses TLS passes gRPC on with TLS.
         "--grpc-tls=prefer".to_owned(),
+        // Patroni and the harness call etcd's API in plain text.
+        "--etcd-tls=prefer".to_owned(),
         format!("--tls-cert={}/{address}.pem", folder.display()),
         format!("--tls-key={}/{address}.key", folder.display()),
     ]

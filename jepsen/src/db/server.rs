@@ -45,7 +45,7 @@ pub struct Server {
     /// Arguments of a governed cluster.
     governance: Option<[String; 5]>,
     /// Arguments for a port with TLS beside the plain one.
-    https: Option<[String; 4]>,
+    https: Option<[String; 5]>,
     seal_key: Option<PathBuf>,
     without_flushes: bool,
     variables: &'static [(&'static str, &'static str)],
