@@ -32,6 +32,12 @@ fn one_port_serves_grpc_and_http_with_and_without_tls() {
     let (https, trust) = (https(&servers), authority.trust());
     Etcdctl::new(&https).with(&trust).prints("put foo bar", "OK");
     servers.etcdctl().prints("get foo", "foo bar");
+    // A client that follows the list of members stays with its scheme.
+    for (client, url) in
+        [(Etcdctl::new(&https).with(&trust), &https), (servers.etcdctl(), &servers.url(0, ""))]
+    {
+        assert_eq!(client.json("member list")["members"][0]["clientURLs"], json!([url]));
+    }
     let request = format!("/v3/kv/range -d {}", json!({"key": "Zm9v"}));
     for start in
         [servers.url(0, ""), format!("{trust} --http1.1 {https}"), format!("{trust} --http2 {https}")]

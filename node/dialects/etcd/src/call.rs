@@ -138,6 +138,8 @@ pub(crate) struct Call {
     pub(crate) token: Option<Credential>,
     pub(crate) method: MethodId,
     pub(crate) encoding: Encoding,
+    /// True if the call came without TLS.
+    pub(crate) is_plain: bool,
     /// True if the client wants an error from a server without a leader.
     needs_leader: bool,
 }
@@ -159,7 +161,15 @@ impl Call {
         let needs_leader = wish.is_some_and(|wish| wish == "true");
         let mut cx = Context::new(Dialect::Etcd);
         cx.peer.clone_from(&connection.address);
-        Ok(Self { api, cx, token: token_of(headers), method, encoding, needs_leader })
+        Ok(Self {
+            api,
+            cx,
+            token: token_of(headers),
+            method,
+            encoding,
+            is_plain: connection.is_plain,
+            needs_leader,
+        })
     }
 
     /// Refuses a call that needs a leader on a server that is cut off. During an election or a transfer of

@@ -20,7 +20,8 @@ use crate::{
 type ListedMember = (pb::Member, Option<u64>);
 
 /// All members by id, as this server knows them.
-fn listed(api: &Api) -> Vec<ListedMember> {
+fn listed(call: &Call) -> Vec<ListedMember> {
+    let api = &call.api;
     let cluster = api.store().cluster;
     let votes = api.registry.votes();
     let texts = |urls: &[Arc<str>]| urls.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -38,7 +39,12 @@ fn listed(api: &Api) -> Vec<ListedMember> {
             id,
             name: view.member.name.to_string(),
             peer_ur_ls: announced.filter(|urls| !urls.is_empty()).unwrap_or_else(own),
-            client_ur_ls: texts(view.addresses.get(ADDRESS_NAME).cloned().as_slice()),
+            client_ur_ls: view
+                .addresses
+                .get(ADDRESS_NAME)
+                .map(|url| client_url(call, url))
+                .into_iter()
+                .collect(),
             is_learner: !votes,
         };
         members.push((member, Some(view.member.id)));
@@ -56,9 +62,18 @@ fn listed(api: &Api) -> Vec<ListedMember> {
     members
 }
 
+/// A member's URL for this caller. Clients such as Patroni replace their endpoints by those of the list. While a port
+/// accepts both, one that still speaks plain text must not be sent to TLS, for which it has no CA.
+fn client_url(call: &Call, url: &str) -> String {
+    match url.strip_prefix("https://") {
+        Some(address) if call.is_plain => format!("http://{address}"),
+        _ => url.to_owned(),
+    }
+}
+
 /// Header and members of a response. The header has no revision, as in etcd.
 fn listing(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>) {
-    let members = listed(&call.api).into_iter().map(|(member, _)| member);
+    let members = listed(call).into_iter().map(|(member, _)| member);
     (call.header_at(Revision(0)), members.collect())
 }
 
@@ -66,7 +81,7 @@ fn listing(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>) {
 async fn find(call: &Call, id: u64) -> Result<Option<ListedMember>> {
     call.consistent_view().await?;
     call.require_operator()?;
-    Ok(listed(&call.api).into_iter().find(|(member, _)| member.id == id))
+    Ok(listed(call).into_iter().find(|(member, _)| member.id == id))
 }
 
 /// Checks that there are URLs, and that each is `http` or `https` with a host, a port and nothing else.

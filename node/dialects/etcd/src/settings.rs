@@ -110,6 +110,8 @@ pub struct RaftPosition {
 pub struct ClientConnection {
     /// Network address of the client.
     pub address: Option<Arc<str>>,
+    /// True if the client doesn't use TLS.
+    pub is_plain: bool,
     /// Common name in the client's verified certificate.
     pub common_name: Option<Arc<str>>,
 }

@@ -237,12 +237,18 @@ pub(super) struct AcceptedConnection {
 
 /// Stream of a client's requests.
 pub(super) enum ClientStream {
-    /// The requests are answered. The text is the common name in the client's certificate.
-    Accepted(Box<dyn Stream>, Option<String>),
+    /// The requests are answered. Without a [`TlsClient`] they come in plain text.
+    Accepted(Box<dyn Stream>, Option<TlsClient>),
     /// The same for a host agent that has chosen HTTP/2 on the port for HTTPS.
     Multiplexed(Box<dyn Stream>),
     /// The client speaks plain text, and the port accepts only TLS.
     TlsRequired(Box<dyn Stream>),
+}
+
+/// Client that has finished a TLS handshake.
+pub(super) struct TlsClient {
+    /// Common name in its certificate.
+    pub(super) common_name: Option<String>,
 }
 
 impl AcceptedConnection {
@@ -289,7 +295,7 @@ async fn secure(
     }
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let common_name = chain.first().and_then(x509::common_name);
-    Ok(ClientStream::Accepted(Box::new(stream), common_name))
+    Ok(ClientStream::Accepted(Box::new(stream), Some(TlsClient { common_name })))
 }
 
 /// Address of a client.

@@ -254,9 +254,9 @@ async fn connection(
     };
     let is_multiplexed = matches!(stream, Ok(ClientStream::Multiplexed(_)));
     let server = if is_multiplexed { &servers.of_agents } else { &servers.usual };
-    let (stream, common_name, refusal) = match stream {
+    let (stream, tls, refusal) = match stream {
         Ok(ClientStream::Multiplexed(stream)) => (stream, None, None),
-        Ok(ClientStream::Accepted(stream, common_name)) => (stream, common_name, None),
+        Ok(ClientStream::Accepted(stream, tls)) => (stream, tls, None),
         Ok(ClientStream::TlsRequired(stream)) => (stream, None, Some(tls_required(protocol))),
         Err(error) => {
             tracing::debug!(%peer, %error, "a handshake failed");
@@ -281,7 +281,8 @@ async fn connection(
     };
     let etcd = (protocol == Protocol::Etcd).then(|| spine_etcd::ClientConnection {
         address: Some(peer.to_string().into()),
-        common_name: common_name.map(Into::into),
+        is_plain: tls.is_none(),
+        common_name: tls.and_then(|tls| tls.common_name).map(Into::into),
     });
     let of_calls = turn.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -350,13 +351,13 @@ async fn stream_of(
     handshakes: &Handshakes,
 ) -> io::Result<ClientStream> {
     match accepted.stream(handshakes).await? {
-        ClientStream::Accepted(stream, common_name) if protocol == Protocol::Etcd => {
+        ClientStream::Accepted(stream, tls) if protocol == Protocol::Etcd => {
             let greeted = async {
                 let begun = Prefaced::begun(stream).await?;
                 if !begun.begins_get() {
                     router.ready().await;
                 }
-                Ok(ClientStream::Accepted(Box::new(begun), common_name))
+                Ok(ClientStream::Accepted(Box::new(begun), tls))
             };
             tokio::time::timeout(PREFACE_TIME_MAX, greeted).await?
         }

@@ -33,7 +33,7 @@ async fn put_as(server: &TestServer, token: &str, common_name: Option<&str>) -> 
     request.metadata_mut().insert("token", token.parse().unwrap());
     request
         .extensions_mut()
-        .insert(ClientConnection { address: None, common_name: common_name.map(Into::into) });
+        .insert(ClientConnection { common_name: common_name.map(Into::into), ..ClientConnection::default() });
     server.kv().put(request).await.map_or_else(|status| status.message().into(), |_| "ok".into())
 }
 
