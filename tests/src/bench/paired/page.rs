@@ -84,6 +84,7 @@ mod tests {
             named("put: throughput", Better::Higher, &[10.0, 20.0, 40.0]),
             named("put: p50", Better::Lower, &[5.0]),
             named("put: p99", Better::Lower, &[50.0]),
+            named("put: server CPU", Better::Lower, &[30.0]),
             named("put: generator CPU", Better::Lower, &[30.0]),
         ];
         report.add_step("puts".into(), rows);
@@ -92,7 +93,11 @@ mod tests {
         let lines: Vec<Vec<_>> = page.lines().skip(7).map(|line| line.split(" | ").collect()).collect();
         assert_eq!(
             lines.iter().map(|cells| [cells[0], cells[4]]).collect::<Vec<_>>(),
-            [["| put: throughput", "2.00 (1.00–4.00) |"], ["| put: p99", "**5.00** (one pair) |"]]
+            [
+                ["| put: throughput", "2.00 (1.00–4.00) |"],
+                ["| put: p99", "**5.00** (one pair) |"],
+                ["| put: server CPU", "**3.00** (one pair) |"]
+            ]
         );
     }
 }
